@@ -90,6 +90,8 @@ export interface Cluster {
   alarms: Record<string, string[]>;
   authEnabled: boolean;
   user: string;
+  isRoot: boolean;
+  readsAllKeys: boolean;
 }
 
 export interface Sample {
@@ -115,6 +117,10 @@ export interface Pair {
 export type Child = { key: string; count?: number; modified?: number };
 export type Range = { key: string; end: string };
 export type Event = { pair: Pair; previous: Pair | null };
+/** Revisions that were compacted before the watch had read them. */
+export type Lost = { first: number; last: number };
+export type SizeRow = { key: string; count: number; size: number; history: number };
+export type LoadRow = { name: string; reads: number; writes: number; received: number; sent: number };
 type Read = { revision: number; isCurrent: boolean };
 type Listing = Read & { children: Child[]; next: string | null; total: number; remaining: number };
 
@@ -123,23 +129,28 @@ export interface Replies {
   overview: Cluster;
   latency: Sample[];
   slow: { threshold: number; members: Record<string, SlowRequest[] | null> };
-  top: { rows: { name: string; reads: number; writes: number; received: number; sent: number }[] };
+  top: { rows: LoadRow[]; total: LoadRow };
   configuration: { members: Record<string, Record<string, string> | null> };
   keys: Listing;
   search: Listing;
-  largest: Read & { folders: { key: string; count: number; size: number; history: number }[] };
+  largest: Read & { folders: SizeRow[]; total: SizeRow };
   quotas: Read & {
     quotas: { key: string; bytes: number; bytesMax: number | null; keys: number; keysMax: number | null }[];
   };
   value: Read & { pair: Pair | null };
   history: Read & { changes: { modified: number; version: number }[]; next: number | null; compacted: number };
-  watch: Read & { events: Event[]; count: number; next: number };
+  watch: Read & { events: Event[]; count: number; next: number; lost: Lost | null };
   leases: Read & {
     total: number;
     pageSize: number;
     leases: { id: string; granted: number; remaining: Seconds; keys: string[]; hasMoreKeys: boolean }[];
   };
-  locks: Read & { locks: { name: string; queue: Pair[]; waiters: number; remaining: Seconds }[] };
+  locks: Read & {
+    locks: { name: string; queue: Pair[]; waiters: number; remaining: Seconds }[];
+    unlisted: number;
+    oversized: string[];
+    isSearchPartial: boolean;
+  };
   users: Read & {
     users: { name: string; roles: string[]; readable: Range[] }[];
     roles: { name: string; permissions: (Range & { type: 0 | 1 | 2 })[] }[];
@@ -152,6 +163,9 @@ export class CallError extends Error {
   constructor(
     message: string,
     readonly status = 0,
+    readonly request?: { name: keyof Replies; query: object },
+    /** Why no response has arrived. */
+    readonly lost?: "timedOut" | "disconnected",
   ) {
     super(message);
   }
@@ -162,13 +176,19 @@ export const toCallError = (error: unknown) =>
 
 export async function call<Name extends keyof Replies>(name: Name, query: object = {}): Promise<Replies[Name]> {
   const sent = token.get();
+  const request = { name, query };
+  // Each browser has words of its own for a broken connection.
+  const onLost = (error: Error): never => {
+    throw new CallError(error.message, 0, request, error.name === "TimeoutError" ? "timedOut" : "disconnected");
+  };
   const response = await fetch(`api/${name}`, {
     method: "POST",
     headers: { "X-Kvorum-Dashboard": "1", ...(sent ? { Authorization: sent } : {}) },
     body: JSON.stringify(query),
     signal: AbortSignal.timeout(CALL_TIMEOUT_MS),
-  });
-  if (response.ok) return response.json();
+  }).catch(onLost);
+  const body = await response.text().catch(onLost);
+  if (response.ok) return JSON.parse(body);
   if (response.status === 401 && sent && sent === token.get()) token.set("");
-  throw new CallError((await response.text()).trim(), response.status);
+  throw new CallError(body.trim(), response.status, request);
 }

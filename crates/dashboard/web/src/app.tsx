@@ -1,11 +1,11 @@
 // The entry point, and the frame around all pages.
 import { render } from "preact";
-import { call } from "./api";
+import { type Cluster, call } from "./api";
 import { visible } from "./bytes";
-import { LocalName, nameOf, type PageProps } from "./cluster";
+import { LocalName, memberOf, nameOf, type PageProps } from "./cluster";
 import { Login } from "./login";
 import { PAGES } from "./pages";
-import { usePoll } from "./poll";
+import { now, type Polled, usePoll } from "./poll";
 import { Help, onKeyDown, openHelp } from "./shortcuts";
 import { isRelayed, language, link, onChange, paused, route, theme, toggle, token } from "./state";
 import { t } from "./texts";
@@ -13,8 +13,14 @@ import { Loaded } from "./widgets";
 
 const currentPage = () => PAGES.find(({ name }) => name === route().page) ?? PAGES[0];
 
+let firstRelease: string | null | undefined;
+
 async function loadCluster() {
   const cluster = await call("overview");
+  // The page fits the calls of its own release. After an upgrade or a change of member, it needs that member's files.
+  const release = memberOf(cluster, cluster.local)?.versions?.kvorum;
+  firstRelease ??= release;
+  if (release && release !== firstRelease) location.reload();
   cluster.members.sort((a, b) => (a.name || a.id).localeCompare(b.name || b.id, "en", { numeric: true }));
   return cluster;
 }
@@ -25,6 +31,15 @@ function switchTheme() {
   theme.set(theme.get() === opposite ? "" : opposite);
 }
 
+/** The last overview, without what the serving member has said about itself if it has stopped answering. */
+function pageProps(cluster: Cluster, { error, isOverdue, loadedAt }: Polled<Cluster>): PageProps {
+  if (!error && !isOverdue) return { cluster, outdated: paused.get() ? { loadedAt, reason: "paused" } : undefined };
+  const reason = error ? (error.lost ?? "badAnswer") : "timedOut";
+  const failure = { reason, age: now() - loadedAt, isConfirmed: true } as const;
+  const members = cluster.members.map((it) => (it.id === cluster.local ? { ...it, live: null, failure } : it));
+  return { cluster: { ...cluster, members }, outdated: { loadedAt, reason: "silent" } };
+}
+
 function App() {
   const polled = usePoll("overview", 1, loadCluster);
   const [cluster, page] = [polled.data, currentPage()];
@@ -33,6 +48,9 @@ function App() {
   return (
     <LocalName.Provider value={local}>
       <header>
+        <button type="button" class="skip" onClick={() => document.querySelector("main")?.focus()}>
+          {t("skip")}
+        </button>
         <p class="brand row">
           <img src="icon.svg" alt="" width="28" height="28" />
           Kvorum
@@ -55,7 +73,7 @@ function App() {
         </select>
         <small>{t("servedBy", local)}</small>
       </header>
-      <main class="stack">
+      <main class="stack" tabIndex={-1}>
         <div class="row spread">
           <h1>{t(page.name)}</h1>
           <div class="row toolbar">
@@ -79,9 +97,9 @@ function App() {
             </button>
           </div>
         </div>
-        {polled.error && cluster && !isRelayed && <OtherMembers cluster={cluster} />}
+        {(polled.error || polled.isOverdue) && cluster && !isRelayed && <OtherMembers cluster={cluster} />}
         <Loaded from={polled}>
-          {(data) => (needsLogin && !page.isPublic ? <Login /> : <page.View cluster={data} />)}
+          {(data) => (needsLogin && !page.isPublic ? <Login /> : <page.View {...pageProps(data, polled)} />)}
         </Loaded>
       </main>
       <Help />

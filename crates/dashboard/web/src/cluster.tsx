@@ -3,9 +3,13 @@ import { createContext } from "preact";
 import type { Cluster, Live, Member } from "./api";
 import { visible } from "./bytes";
 import { count, duration, size } from "./format";
-import { t } from "./texts";
+import { type Text, t } from "./texts";
 
-export type PageProps = { cluster: Cluster };
+export type PageProps = {
+  cluster: Cluster;
+  /** When the overview was loaded and why there is no newer one, if it may no longer be true. */
+  outdated?: { loadedAt: number; reason: "paused" | "silent" };
+};
 
 /** The name of the member that served the page. */
 export const LocalName = createContext(location.host);
@@ -27,6 +31,21 @@ export function Role({ cluster, member }: PageProps & { member: Member }) {
 
 export function Problem({ member }: { member: Member }) {
   return member.live && !member.failure ? null : <p class="muted">{failureText(member) ?? t("noReport")}</p>;
+}
+
+/** Names the members that have sent no report. */
+export function Missing({
+  cluster,
+  has,
+  text = "missing",
+}: PageProps & { has: (member: Member) => unknown; text?: Text }) {
+  const names = cluster.members.filter((member) => !has(member)).map(({ id }) => nameOf(cluster, id));
+  return names.length ? <p class="notice warn">{t(text, names.join(", "))}</p> : null;
+}
+
+/** Says that a list of keys is limited by the user's rights. */
+export function ReadableOnly({ cluster: { authEnabled, user, readsAllKeys } }: PageProps) {
+  return authEnabled && user && !readsAllKeys ? <p class="muted">{t("readableOnly", visible(user))}</p> : null;
 }
 
 export function Usage({ space }: Pick<Live, "space">) {

@@ -1,10 +1,11 @@
 import { useState } from "preact/hooks";
-import { call, toCallError } from "./api";
+import { type CallError, call, toCallError } from "./api";
+import { errorText } from "./errors";
 import { token } from "./state";
 import { type Text, t } from "./texts";
 
 export function Login({ reason = "loginNeeded" }: { reason?: Text }) {
-  const [error, setError] = useState("");
+  const [error, setError] = useState<CallError>();
   return (
     <form
       class="card stack login"
@@ -12,7 +13,7 @@ export function Login({ reason = "loginNeeded" }: { reason?: Text }) {
         event.preventDefault();
         call("login", Object.fromEntries(new FormData(event.currentTarget))).then(
           (reply) => token.set(reply.token),
-          (failure) => setError(toCallError(failure).message),
+          (failure) => setError(toCallError(failure)),
         );
       }}
     >
@@ -27,7 +28,7 @@ export function Login({ reason = "loginNeeded" }: { reason?: Text }) {
       </label>
       {error && (
         <p class="notice bad" role="alert">
-          {error}
+          {errorText(error)}
         </p>
       )}
       <button type="submit" class="primary">

@@ -1,5 +1,5 @@
 import { PAGES } from "./pages";
-import { moveInTree } from "./pages/tree";
+import { moveInTree } from "./pages/tree-focus";
 import { link, paused, shortcutsOff, toggle } from "./state";
 import { type Text, t } from "./texts";
 
@@ -30,7 +30,7 @@ export function onKeyDown(event: KeyboardEvent) {
 export function Help() {
   const rows: [string, Text][] = [
     ["/", "search"],
-    ["← ↑ ↓ →", "tree"],
+    ["← ↑ ↓ → Home End", "tree"],
     ["p", "pause"],
     ["?", "shortcuts"],
   ];

@@ -3,6 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useContext, useState } from "preact/hooks";
 import { fromWire } from "./bytes";
 import { LocalName } from "./cluster";
+import { errorText, isDenial } from "./errors";
 import { duration, NONE } from "./format";
 import { Login } from "./login";
 import { type Polled, useClock } from "./poll";
@@ -27,15 +28,16 @@ export function Loaded<T extends object>({
   return (
     <>
       {error && (
-        <p class="notice bad">
+        <p class={from.retryAt ? "notice bad" : "notice warn"}>
           <span role="alert">
-            {member}: {error.message}.
-          </span>{" "}
-          {t("retry", duration(from.retryAt - time))}
+            {from.retryAt > 0 && `${member}: `}
+            {errorText(error)}
+          </span>
+          {from.retryAt > 0 && ` ${t("retry", duration(from.retryAt - time))}`}
         </p>
       )}
       {/* The user of a client certificate cannot log out first. */}
-      {error?.status === 403 && !token.get() && !isRelayed && !nested && <Login reason="otherUser" />}
+      {error && isDenial(error) && !token.get() && !isRelayed && !nested && <Login reason="otherUser" />}
       {isStale && !nested && <p class="notice">{t("stale", duration(time - from.loadedAt))}</p>}
       {revision && !nested && <p class="notice warn">{t("outdated", member, revision)}</p>}
       {!data && !error && <p class="muted loading">{t("loading")}</p>}

@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
-import type { Session } from "./session";
+import { COMPLETENESS_STEPS } from "./completeness";
+import type { Steps } from "./session";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 const field = (number: number, bytes: string) => String.fromCharCode((number << 3) | 2, bytes.length) + bytes;
 
-export const STEPS: Record<string, (session: Session, argument: string) => unknown> = {
+export const STEPS: Steps = {
+  ...COMPLETENESS_STEPS,
   async use(session, base) {
     await session.page.goto("about:blank");
     session.origin = new URL(base).origin;
@@ -14,6 +16,7 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
   width: ({ page }, width) => page.setViewportSize({ width: Number(width), height: 800 }),
   open: (session, view) => session.open(view),
   text: (session, pattern) => session.see(new RegExp(pattern)),
+  press: ({ page }, key) => page.keyboard.press(key),
   audit: (session, name) => session.audit(name),
   sentence: ({ page }, pattern) => page.locator(".sentence", { hasText: new RegExp(pattern) }).waitFor(),
 
@@ -68,12 +71,12 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
   async watch(session) {
     await session.open("watch?prefix=/jobs/");
     await session.see("Nothing changed since");
-    const success = Array.from({ length: 120 }, (_, job) => ({
-      request_put: { key: btoa(`/jobs/${job}`), value: btoa("queued") },
-    }));
-    await session.v3("kv/txn", { success });
+    await session.putAll(
+      Array.from({ length: 12 }, (_, job) => `/jobs/${job}`),
+      "queued",
+    );
     await session.v3("kv/deleterange", { key: btoa("/jobs/7") });
-    await session.see("Events: 121.");
+    await session.see("Events: 13.");
     await session.see("- queued");
     await session.audit("watch");
   },
@@ -110,13 +113,18 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
   async top(session) {
     let isDone = false;
     const load = (async () => {
-      while (!isDone) await session.v3("kv/range", { key: btoa("/services/api/1") });
+      for (let request = 0; !isDone; request++)
+        await session.v3("kv/range", { key: btoa(request % 2 ? "/services/api/1" : `/rare/${request}/key`) });
     })();
     await session.open("top");
     await session.see("127.0.0.1");
     await session.page.getByRole("link", { name: "Prefix" }).click();
     await session.see(/^\/services\/api\/$/);
+    await session.see("All others");
     await session.audit("top");
+    await session.page.setViewportSize({ width: 380, height: 700 });
+    await session.checkLayout("top-narrow");
+    await session.page.setViewportSize({ width: 1440, height: 900 });
     isDone = true;
     await load;
   },
@@ -148,6 +156,7 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
 
   async appearance(session) {
     const { page } = session;
+    await page.setViewportSize({ width: 1440, height: 900 });
     await session.put("/config/search", "off");
     await session.open("overview");
     await session.see("append (network + disk)");
@@ -208,6 +217,10 @@ export const STEPS: Record<string, (session: Session, argument: string) => unkno
     assert.deepEqual((await asAnn("locks")).locks, []);
     assert.equal((await asAnn("watch", { revision: 7 })).count, 1);
     assert.doesNotMatch(await (await session.post("dashboard/api/overview", {})).text(), /"n\d"|http/);
+  },
+
+  async users(session) {
+    const { page } = session;
     await page.getByRole("button", { name: "Log out" }).click();
     await session.logIn("root", "users");
     await session.see("/config/…");

@@ -1,4 +1,5 @@
 // The findings at the top of the overview, which are those of `etcdctl doctor`. The most urgent one is the headline.
+import type { ComponentChildren } from "preact";
 import { useRef } from "preact/hooks";
 import type { Cluster, Finding, Sample } from "../api";
 import { failureText, memberOf, nameOf, type PageProps } from "../cluster";
@@ -9,6 +10,8 @@ import { Command } from "../widgets";
 import { leaderChanges } from "./latency";
 
 type Props = PageProps & { samples: Sample[] };
+
+const SHOWN_CHANGES_MAX = 8;
 
 const STYLES = {
   healthy: ["good", "✓"],
@@ -23,34 +26,57 @@ function healthySentence(cluster: Cluster): string {
   return sentence + (leader?.latency.commit ? t("writeTakes", latency(leader.latency.commit)) : "");
 }
 
-export function Diagnosis({ cluster, samples }: Props) {
+/** A sentence that takes the place of the most urgent finding, or none if that finding is the headline. */
+function summary({ cluster, outdated }: PageProps, worst?: Finding): [keyof typeof STYLES, string] | undefined {
+  if (outdated?.reason === "silent")
+    return ["fail", t("silent", nameOf(cluster, cluster.local), clock(outdated.loadedAt))];
+  if (worst) return undefined;
+  return outdated ? ["note", t("pausedHealthy", clock(outdated.loadedAt))] : ["healthy", healthySentence(cluster)];
+}
+
+export function Diagnosis({ cluster, outdated, samples }: Props) {
   const worst = cluster.findings.find((it) => it.severity !== "note");
-  const text = worst ? translated(worst.summary) : healthySentence(cluster);
+  const findings = [...(worst ? [worst] : []), ...cluster.findings.filter((it) => it !== worst)];
+  const [style, sentence] = summary({ cluster, outdated }, worst) ?? [];
+  const text = sentence ?? (worst && translated(worst.summary));
   // Screen readers hear the sentence when the finding changes, not whenever a number in it does.
-  const subject = worst ? worst.id + worst.member : cluster.own.leader;
+  const subject = style ? style + cluster.own.leader : `${worst?.id} ${worst?.member}`;
   const announced = useRef({ subject, text });
   if (announced.current.subject !== subject) announced.current = { subject, text };
   return (
     <div class="stack findings">
-      {[worst, ...cluster.findings.filter((it) => it !== worst)].map((finding, index) => {
-        const [tone, symbol] = STYLES[finding?.severity ?? "healthy"];
-        return (
-          <section class={`diagnosis ${tone}`}>
-            <span class="symbol" aria-hidden="true">
-              {symbol}
-            </span>
-            <div class="stack">
-              <h2 class={index ? "" : "sentence"}>{finding ? translated(finding.summary) : text}</h2>
-              {finding && <Remedy finding={finding} />}
-              {index === 0 && <ul>{evidence({ cluster, samples }, finding).map((line) => line && <li>{line}</li>)}</ul>}
-            </div>
-          </section>
-        );
-      })}
+      {style && (
+        <Section style={style}>
+          <h2 class="sentence">{sentence}</h2>
+          {outdated?.reason === "silent" && <p>{t("lastKnown")}</p>}
+        </Section>
+      )}
+      {findings.map((finding, index) => (
+        <Section style={finding.severity}>
+          <h2 class={index || style ? "" : "sentence"}>{translated(finding.summary)}</h2>
+          <Remedy finding={finding} />
+          {finding === worst && (
+            <ul>{evidence({ cluster, samples }, finding).map((line) => line && <li>{line}</li>)}</ul>
+          )}
+        </Section>
+      ))}
+      {cluster.authEnabled && !cluster.isRoot && <p class="muted">{t("rootFindings")}</p>}
       <p class="unseen" role="status">
         {announced.current.text}
       </p>
     </div>
+  );
+}
+
+function Section({ style, children }: { style: keyof typeof STYLES; children: ComponentChildren }) {
+  const [tone, symbol] = STYLES[style];
+  return (
+    <section class={`diagnosis ${tone}`}>
+      <span class="symbol" aria-hidden="true">
+        {symbol}
+      </span>
+      <div class="stack">{children}</div>
+    </section>
   );
 }
 
@@ -65,9 +91,9 @@ export function Remedy({ finding }: { finding: Finding }) {
   );
 }
 
-function evidence({ cluster, samples }: Props, finding?: Finding): (string | null)[] {
+function evidence({ cluster, samples }: Props, finding: Finding): (string | null)[] {
   const name = (id: string) => nameOf(cluster, id);
-  switch (finding?.id) {
+  switch (finding.id) {
     case "no-quorum":
       // A confirmed failure has a finding of its own.
       return cluster.members.map((it) =>
@@ -77,12 +103,13 @@ function evidence({ cluster, samples }: Props, finding?: Finding): (string | nul
       return cluster.members.map(
         ({ id, live }) => live && t(live.vote ? "votes" : "noVote", name(id), live.term, name(live.vote ?? "")),
       );
-    case "unstable":
-      return leaderChanges(cluster)
-        .slice(-8)
-        .map(({ age, leader, term }) =>
-          t("change", clock(now() - age), name(leader), term, latency(slowestBefore(samples, age))),
-        );
+    case "unstable": {
+      const lines = leaderChanges(cluster).map(({ age, leader, term }) =>
+        t("change", clock(now() - age), name(leader), term, latency(slowestBefore(samples, age))),
+      );
+      const earlier = lines.length - SHOWN_CHANGES_MAX;
+      return [earlier > 0 ? t("earlierChanges", earlier) : null, ...lines.slice(-SHOWN_CHANGES_MAX)];
+    }
     default:
       return [];
   }

@@ -1,7 +1,8 @@
 // One key: its value, its history, and the difference between any two revisions.
 import { useState } from "preact/hooks";
-import { call, type Pair, toCallError } from "../api";
+import { type CallError, call, type Pair, toCallError } from "../api";
 import { type Bytes, quote, show, toArray } from "../bytes";
+import { errorText } from "../errors";
 import { size } from "../format";
 import { useCall } from "../poll";
 import { amend, route } from "../state";
@@ -12,7 +13,7 @@ import { Card, Command, Facts, Loaded, Table } from "../widgets";
 export function KeyDetails({ name }: { name: Bytes }) {
   const number = (param: string) => Number(route().params[param]) || 0;
   const [key, revision, base] = [btoa(name), number("revision"), number("base")];
-  const value = useCall("value", { key, revision });
+  const value = useCall("value", { key, revision, untruncated: base > 0 || number("all") > 0 });
   const history = useCall("history", { key, revision: number("upTo") });
   const shown = value.data?.pair?.modified ?? (revision || value.data?.revision || 0);
   return (
@@ -34,6 +35,7 @@ export function KeyDetails({ name }: { name: Bytes }) {
               ) : (
                 <p class="muted">{t("noValue")}</p>
               )}
+              {pair?.isKubernetes && <p class="muted">{t("hiddenFields")}</p>}
               {base ? <Comparison wire={key} base={base} shown={shown} pair={pair} /> : pair && <Value pair={pair} />}
               <Command words={[revision ? `get --rev ${revision} --` : "get --", quote(name)]} />
             </>
@@ -67,7 +69,8 @@ export function KeyDetails({ name }: { name: Bytes }) {
                   ],
                 ]}
               />
-              {next && <a href={amend({ upTo: next })}>{t("next")}</a>}
+              {number("upTo") > 0 && <a href={amend({ upTo: undefined })}>{t("newerChanges")}</a>}
+              {next && <a href={amend({ upTo: next })}>{t("olderChanges")}</a>}
               {compacted > 0 && <p class="muted">{t("historyStart", compacted)}</p>}
             </>
           )}
@@ -79,7 +82,7 @@ export function KeyDetails({ name }: { name: Bytes }) {
 
 function Comparison({ wire, base, shown, pair }: { wire: string; base: number; shown: number; pair: Pair | null }) {
   return (
-    <Loaded from={useCall("value", { key: wire, revision: base })} nested>
+    <Loaded from={useCall("value", { key: wire, revision: base, untruncated: true })} nested>
       {(before) => (
         <>
           <p class="muted">{t("compared", base, shown)}</p>
@@ -91,7 +94,7 @@ function Comparison({ wire, base, shown, pair }: { wire: string; base: number; s
 }
 
 function Download({ pair }: { pair: Pair }) {
-  const [error, setError] = useState("");
+  const [error, setError] = useState<CallError>();
   async function download() {
     const whole = await call("value", { key: pair.key, revision: pair.modified, whole: true });
     const href = URL.createObjectURL(
@@ -102,12 +105,12 @@ function Download({ pair }: { pair: Pair }) {
   }
   return (
     <>
-      <button type="button" onClick={() => download().catch((failure) => setError(toCallError(failure).message))}>
+      <button type="button" onClick={() => download().catch((failure) => setError(toCallError(failure)))}>
         {t("download")}
       </button>
       {error && (
         <p class="notice bad" role="alert">
-          {error}
+          {errorText(error)}
         </p>
       )}
     </>

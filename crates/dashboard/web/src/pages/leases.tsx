@@ -1,9 +1,10 @@
 import { fromWire, toWire } from "../bytes";
+import { type PageProps, ReadableOnly } from "../cluster";
 import { count, duration, NONE } from "../format";
 import { now, useCall } from "../poll";
-import { amend, route } from "../state";
+import { amend, link, route } from "../state";
 import { t } from "../texts";
-import { Card, Filter, KeyLink, Loaded, Table } from "../widgets";
+import { Card, Command, Filter, KeyLink, Loaded, Table } from "../widgets";
 
 const countdown = (remaining: number | null, loadedAt: number) =>
   remaining === null ? NONE : duration(remaining + loadedAt - now());
@@ -31,7 +32,12 @@ export function Leases() {
                         <KeyLink wire={key} />
                       </p>
                     ))}
-                    {it.hasMoreKeys && "…"}
+                    {it.hasMoreKeys && (
+                      <>
+                        <p class="muted">{t("moreKeys", it.keys.length)}</p>
+                        <Command words={["lease timetolive --keys --", it.id]} />
+                      </>
+                    )}
                   </>
                 ),
               ],
@@ -52,14 +58,20 @@ export function Leases() {
   );
 }
 
-export function Locks() {
+export function Locks({ cluster }: PageProps) {
   const found = useCall("locks", { name: toWire(route().params.name ?? "") }, 2);
   return (
     <>
       <Filter fields={[["name", ""]]} />
+      <ReadableOnly cluster={cluster} />
       <Loaded from={found}>
-        {({ locks }) => (
+        {({ locks, unlisted, oversized, isSearchPartial }) => (
           <>
+            {unlisted > 0 && <p class="notice">{t("moreLocks", count(unlisted))}</p>}
+            {isSearchPartial && <p class="notice">{t("partialLockSearch")}</p>}
+            {oversized.map((name) => (
+              <p class="notice warn">{t("oversizedLock", fromWire(name))}</p>
+            ))}
             {locks.length === 0 && (
               <Card>
                 <p class="muted">{t("noLocks")}</p>
@@ -88,9 +100,25 @@ export function Locks() {
                     ],
                     [t("lease"), (it) => <code>{it.lease}</code>],
                     [t("revision"), (it) => it.created],
-                    [t("value"), (it) => <code>{fromWire(it.value) || NONE}</code>],
+                    [
+                      t("value"),
+                      (it) => (
+                        <>
+                          <code>{fromWire(it.value) || NONE}</code>
+                          {it.isTruncated && (
+                            <a href={link("keys", { key: fromWire(it.key), all: 1 })}>… {t("showAll")}</a>
+                          )}
+                        </>
+                      ),
+                    ],
                   ]}
                 />
+                {lock.waiters >= lock.queue.length && (
+                  <p class="muted">
+                    {t("moreWaiters", count(lock.waiters + 1 - lock.queue.length))}{" "}
+                    <KeyLink wire={btoa(`${atob(lock.name)}/`)} as="prefix" />
+                  </p>
+                )}
               </Card>
             ))}
           </>

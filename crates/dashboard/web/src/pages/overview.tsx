@@ -1,14 +1,14 @@
-import { FullestUsage, lag, nameOf, type PageProps, Problem, Role } from "../cluster";
+import { FullestUsage, lag, Missing, nameOf, type PageProps, Problem, Role } from "../cluster";
 import { count, duration, latency } from "../format";
 import { now, useCall } from "../poll";
 import { route } from "../state";
 import { t } from "../texts";
-import { Card, Facts } from "../widgets";
+import { Card, Facts, Loaded } from "../widgets";
 import { Diagnosis } from "./diagnosis";
 import { LeaderLatency, PERIODS } from "./latency";
-import { LargestFolders } from "./space";
+import { Largest } from "./space";
 
-export function Overview({ cluster }: PageProps) {
+export function Overview({ cluster, outdated }: PageProps) {
   const { own, members, backup } = cluster;
   const headline = cluster.findings[0]?.id;
   const period = PERIODS.find((it) => `${it}` === route().params.period) ?? PERIODS[0];
@@ -18,8 +18,8 @@ export function Overview({ cluster }: PageProps) {
     count(members.reduce((sum, it) => sum + (it.live?.[field] ?? 0), 0));
   return (
     <>
-      <Diagnosis cluster={cluster} samples={samples} />
-      {headline === "low-space" && <LargestFolders />}
+      <Diagnosis cluster={cluster} outdated={outdated} samples={samples} />
+      {headline === "low-space" && <Largest cluster={cluster} />}
       <Facts
         kind="tiles"
         items={[
@@ -31,6 +31,8 @@ export function Overview({ cluster }: PageProps) {
           ["backup", backup?.revision ? t("backupAge", duration(backup.age)) : t(backup ? "backupEmpty" : "backupOff")],
         ]}
       />
+      <Missing cluster={cluster} has={(member) => member.live} text="notCounted" />
+      {history.error && !outdated && <Loaded from={{ ...history, data: undefined }}>{() => null}</Loaded>}
       <div class="columns overview">
         <LeaderLatency cluster={cluster} samples={samples} period={period} />
         <div class="stack">

@@ -1,13 +1,16 @@
 // Slow requests and configuration: pages that merge one report from each member.
 import type { SlowRequest } from "../api";
 import { visible } from "../bytes";
-import { nameOf, type PageProps } from "../cluster";
+import { Missing, nameOf, type PageProps } from "../cluster";
 import { dateTime, latency, size } from "../format";
 import { useCall } from "../poll";
 import { t } from "../texts";
 import { Card, type Column, Command, Loaded, Table } from "../widgets";
 
 const STAGES = ["queue", "wal", "quorum", "apply", "reply"] as const;
+
+/** A member forgets its oldest slow request when it has this many. */
+const KEPT_REQUESTS_MAX = 200;
 
 /** The flags whose values differ between members by design. */
 const INDIVIDUAL =
@@ -25,11 +28,6 @@ const stageColumns = () =>
     ],
   );
 
-function Missing({ cluster, reports }: PageProps & { reports: Record<string, unknown> }) {
-  const names = cluster.members.filter(({ id }) => !reports[id]).map(({ id }) => nameOf(cluster, id));
-  return names.length ? <p class="notice warn">{t("missing", names.join(", "))}</p> : null;
-}
-
 export function SlowRequests({ cluster }: PageProps) {
   const slow = useCall("slow", {}, 2);
   return (
@@ -38,8 +36,11 @@ export function SlowRequests({ cluster }: PageProps) {
         const rows = Object.entries(members).flatMap(([id, requests]) => requests?.map((it) => ({ id, ...it })) ?? []);
         return (
           <>
-            <Missing cluster={cluster} reports={members} />
+            <Missing cluster={cluster} has={({ id }) => members[id]} />
             <Card>
+              {Object.values(members).some((requests) => requests?.length === KEPT_REQUESTS_MAX) && (
+                <p class="notice">{t("slowKept", KEPT_REQUESTS_MAX)}</p>
+              )}
               <Table
                 rows={rows.sort((a, b) => a.age - b.age)}
                 empty={t("noSlow", latency(threshold))}
@@ -86,7 +87,7 @@ export function Configuration({ cluster }: PageProps) {
           );
         return (
           <>
-            <Missing cluster={cluster} reports={members} />
+            <Missing cluster={cluster} has={({ id }) => members[id]} />
             {comparison(
               t("differing"),
               differing.filter((flag) => !isExpected(flag)),

@@ -1,8 +1,10 @@
-import { nameOf, type PageProps, Problem, Share, Usage } from "../cluster";
+import { nameOf, type PageProps, Problem, ReadableOnly, Share, Usage } from "../cluster";
+import { isRefusal } from "../errors";
 import { count, dateTime, duration, size } from "../format";
 import { useCall } from "../poll";
 import { t } from "../texts";
-import { Card, KeyLink, Loaded, Table } from "../widgets";
+import { withTotal } from "../totals";
+import { Card, Command, KeyLink, Loaded, Table } from "../widgets";
 import { Remedy } from "./diagnosis";
 
 export function Space({ cluster }: PageProps) {
@@ -50,7 +52,7 @@ export function Space({ cluster }: PageProps) {
         />
       </Card>
       <PrefixQuotas />
-      <LargestFolders />
+      <Largest cluster={cluster} />
     </>
   );
 }
@@ -58,38 +60,57 @@ export function Space({ cluster }: PageProps) {
 const QUOTA_INTERVAL_SECONDS = 5;
 
 function PrefixQuotas() {
-  const quotas = useCall("quotas", {}, QUOTA_INTERVAL_SECONDS).data?.quotas;
-  return quotas?.length ? (
+  const polled = useCall("quotas", {}, QUOTA_INTERVAL_SECONDS);
+  // Most clusters have no such limits. A refusal applies to the next card as well, which explains it.
+  if (!polled.data?.quotas.length && (!polled.error || isRefusal(polled.error))) return null;
+  return (
     <Card title={t("prefixQuotas")}>
-      <Table
-        rows={quotas}
-        columns={[
-          [t("prefix"), (it) => <KeyLink wire={it.key} as="prefix" />],
-          [t("withHistory"), (it) => <Share used={it.bytes} limit={it.bytesMax} format={size} />],
-          [t("keys"), (it) => <Share used={it.keys} limit={it.keysMax} format={count} />],
-        ]}
-      />
+      <Loaded from={polled} nested>
+        {({ quotas }) => (
+          <Table
+            rows={quotas}
+            columns={[
+              [t("prefix"), (it) => <KeyLink wire={it.key} as="prefix" />],
+              [t("withHistory"), (it) => <Share used={it.bytes} limit={it.bytesMax} format={size} />],
+              [t("keys"), (it) => <Share used={it.keys} limit={it.keysMax} format={count} />],
+            ]}
+          />
+        )}
+      </Loaded>
     </Card>
-  ) : null;
+  );
 }
 
 /** Each call scans the whole index. */
 const SCAN_INTERVAL_SECONDS = 30;
 
-export function LargestFolders() {
+/** The member cuts the name of a row off here, which makes it a prefix. */
+const NAME_BYTES_MAX = 1024;
+
+const kindOf = (name: string) => (name.endsWith("/") || name.length >= NAME_BYTES_MAX ? "prefix" : "key");
+
+export function Largest({ cluster }: PageProps) {
   return (
     <Card title={t("largest")}>
+      <ReadableOnly cluster={cluster} />
       <Loaded from={useCall("largest", { separator: btoa("/") }, SCAN_INTERVAL_SECONDS)}>
-        {({ folders }) => (
-          <Table
-            rows={folders}
-            columns={[
-              [t("prefix"), (it) => <KeyLink wire={it.key} as="prefix" />],
-              [t("keys"), (it) => count(it.count)],
-              [t("current"), (it) => size(it.size)],
-              [t("history"), (it) => size(it.history)],
-            ]}
-          />
+        {({ folders, total }) => (
+          <>
+            <Table
+              rows={withTotal(folders, total, ["count", "size", "history"])}
+              empty={t("empty")}
+              columns={[
+                [
+                  t("name"),
+                  (it) => (it.label ? <b>{t(it.label)}</b> : <KeyLink wire={it.key} as={kindOf(atob(it.key))} />),
+                ],
+                [t("keys"), (it) => count(it.count)],
+                [t("current"), (it) => size(it.size)],
+                [t("history"), (it) => size(it.history)],
+              ]}
+            />
+            <Command words={["du"]} />
+          </>
         )}
       </Loaded>
     </Card>

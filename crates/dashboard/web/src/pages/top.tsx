@@ -5,6 +5,7 @@ import { count, size } from "../format";
 import { useCall } from "../poll";
 import { amend, route } from "../state";
 import { type Text, t } from "../texts";
+import { withTotal } from "../totals";
 import { Card, Command, KeyLink, Loaded, Table } from "../widgets";
 
 /** In the order of the enums of `TopRequest`. */
@@ -41,12 +42,12 @@ export function Top({ cluster }: PageProps) {
         <Tabs name="sort" choices={ORDERS} chosen={sort} />
       </div>
       <Loaded from={top}>
-        {({ rows }) => (
+        {({ rows, total }) => (
           <Table
-            rows={rows}
+            rows={withTotal(rows, total, ["reads", "writes", "received", "sent"])}
             empty={t("idle")}
             columns={[
-              [t(by), (it) => (it.name ? label(it.name) : null)],
+              [t(by), (it) => (it.label ? <b>{t(it.label)}</b> : it.name ? label(it.name) : t("noKey"))],
               [t("reads"), (it) => rate(it.reads)],
               [t("writes"), (it) => rate(it.writes)],
               [t("received"), (it) => size(it.received)],

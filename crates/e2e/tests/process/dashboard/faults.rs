@@ -105,6 +105,13 @@ fn dashboard_shows_leader_election() {
     browser.run_step("sentence", r"^Electing for \d+ s");
     browser.run_step("open", "keys");
     browser.run_step("text", "has not reached a quorum since it started");
+
+    // A member that hangs keeps its connections open, so no call fails for a long time.
+    browser.run_step("open", "overview");
+    cluster.signal(0, Signal::STOP);
+    browser.run_step("sentence", "^State unknown");
+    browser.run_step("text", "timed out");
+    cluster.kill(0);
 }
 
 #[test]

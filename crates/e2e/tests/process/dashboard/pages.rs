@@ -18,13 +18,34 @@ fn dashboard_pages_show_what_the_user_may_read() {
         "configuration",
         "top",
         "otherSite",
+        "otherRelease",
+        "watchBursts",
+        "longValues",
+        "spaceTotal",
+        "longLists",
+        "linkedKey",
+        "phone",
         "appearance",
         "permissions",
+        "denials",
+        "users",
     ] {
         browser.run_step(step, "");
     }
-    cluster.kill(1);
+    // The page must not go on saying "Healthy" when it no longer knows.
+    browser.run_step("open", "overview");
+    browser.run_step("sentence", "^Healthy");
+    browser.run_step("press", "p");
+    browser.run_step("sentence", "^Paused");
+    browser.run_step("press", "p");
+    cluster.kill(0);
+    browser.run_step("sentence", r"^State unknown\. No report from \w+ since");
+    browser.run_step("text", "Unreachable");
+    browser.run_step("text", "Requests and watchers do not include");
+    browser.run_step("audit", "serving-member-dead");
+
     cluster.kill(2);
+    browser.run_step("use", &cluster.endpoint(1));
     browser.run_step("open", "overview");
     browser.run_step("sentence", "^No quorum");
     browser.run_step("audit", "no-quorum-anonymous");

@@ -124,7 +124,7 @@ fn dashboard_works_with_tls_and_users() {
     browser.run_step("open", "keys?key=/app/colour");
     browser.run_step("text", "blue");
     browser.run_step("open", "keys?key=/secret");
-    browser.run_step("text", "permission denied");
+    browser.run_step("text", "needs read permission on the key /secret");
 
     browser.run_step("open", "overview");
     let bundle = ["ca.pem", "expired.pem"].map(|name| fs::read(files.path(name)).unwrap());
