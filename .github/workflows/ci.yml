@@ -52,4 +52,4 @@ jobs:
         with:
           node-version: 26
       - uses: actions/setup-python@v6
-      - run: ./run test ${{ github.event_name == 'schedule' && '--full' || '' }}
+      - run: ${{ github.event_name == 'schedule' && './run ci --full' || '.ci/run' }}

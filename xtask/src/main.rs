@@ -8,6 +8,7 @@ mod codegen;
 mod compat;
 mod cycles;
 mod dashboard;
+mod default_build;
 mod developer_tools;
 mod dialing;
 mod dist;
@@ -67,9 +68,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                       reproduce a failure with a shorter run, fewer clients and fewer faults
   sim --planted [WORDS]
                       check that the simulator detects bugs planted in a copy of the pure crates
-  check [STAGE ...]   run the quick checks and tests, or only the given stages
-  test [--full] [STAGE ...]
-                      run what CI runs, or only the given stages; --full adds the slow tests for a release
+  test [CRATE ...]    run the quick tests, or the tests of the given crates
+  check [STAGE ...]   run the formatter, tidy, clippy and the quick tests, or only the given stages
+  ci [STAGE ...]      run what CI runs after the quick tests, or only the given stages
+  ci --full           run every stage, with the slow tests for a release
   e2e [--test PROGRAM] FILTER ... [NEXTEST OPTIONS]
                       run the end-to-end tests whose path contains a FILTER, whatever their tier";
 
@@ -101,8 +103,10 @@ fn main() -> ExitCode {
         ["peers", "--newest-etcd"] => peers::build_newest_etcd().map(drop),
         ["sim", arguments @ ..] => sim::run(arguments),
         ["check", stages @ ..] => test::run(Tier::Check, stages),
-        ["test", "--full", stages @ ..] => test::run(Tier::Full, stages),
-        ["test", stages @ ..] => test::run(Tier::Test, stages),
+        ["test"] => test::run(Tier::Test, &[]),
+        ["test", crates @ ..] => test::run_crates(crates),
+        ["ci", "--full", stages @ ..] => test::run(Tier::Full, stages),
+        ["ci", stages @ ..] => test::run(Tier::Ci, stages),
         ["e2e", arguments @ ..] if !arguments.is_empty() => test::e2e::run(arguments),
         _ => {
             eprintln!("{USAGE}");

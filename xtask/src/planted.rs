@@ -160,6 +160,8 @@ fn read_sources() -> Result<Files> {
         r#"members = ["crates/*", "examples/rust", "xtask"]"#,
         r#"members = ["crates/*"]"#,
     );
+    let default_members = ("\ndefault-members = ", "\n# default-members = ");
+    replace_once(&mut files, Path::new("Cargo.toml"), default_members)?;
     replace_once(&mut files, Path::new("Cargo.toml"), members)?;
     let switched = files.get_mut(Path::new("crates/proto/src/lib.rs"));
     switched

@@ -1,4 +1,4 @@
-//! `cargo xtask check` and `cargo xtask test`: run the stages of a tier, cheapest first.
+//! `./run test`, `./run check` and `./run ci`: run the stages of a tier, cheapest first.
 //!
 //! The output ends with the dearest tests, the cost of each stage, the skipped tests, the failures, and `N passed, N failed`.
 //! Each test function counts as one, and so does a stage without test functions.
@@ -12,21 +12,26 @@ mod stages;
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
-use crate::compat;
+use crate::{compat, root};
 use cost::CostMeter;
 use nextest::TestResults;
 use stages::{STAGES, Stage};
 
+/// If this variable names a file, the skips, failures and counts go there. `.ci/run` adds up those of two tiers.
+const SUMMARY_FILE_VARIABLE: &str = "KVORUM_SUMMARY_FILE";
+
 /// How much is tested. `stages` says what each tier runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tier {
-    /// `./run check`: needs neither root nor the programs of `cargo xtask peers`.
-    Check,
-    /// `./run test`, which CI runs.
+    /// `./run test`: needs only Rust and a C compiler, and no root.
     Test,
-    /// `./run test --full`, before a release.
+    /// `./run check`: the same, after the formatter, `tidy` and clippy.
+    Check,
+    /// `./run ci`: what CI runs after `./run test`.
+    Ci,
+    /// `./run ci --full`: every stage, before a release.
     Full,
 }
 
@@ -34,12 +39,41 @@ pub(crate) enum Tier {
 pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     let stages = select_stages(tier, only)?;
     skips::clear_log()?;
-    let mut results = run_stages(tier, &stages)?;
+    let results = run_stages(&stages)?;
+    summarize(results, tier == Tier::Full && only.is_empty())
+}
 
+/// Runs the tests of some crates, on the build of `./run test`.
+pub(crate) fn run_crates(names: &[&str]) -> Result<()> {
+    let packages = names.iter().map(|name| find_package(name));
+    let packages = packages.collect::<Result<Vec<_>>>()?;
+    skips::clear_log()?;
+    cost::clear_test_log()?;
+    summarize(stages::run_tests_of_packages(&packages)?, false)
+}
+
+/// Finds the package that `mvcc`, `crates/mvcc` or `kvorum-mvcc` means.
+fn find_package(name: &str) -> Result<String> {
+    let directory = name.trim_end_matches('/').trim_start_matches("crates/");
+    let directory = directory.trim_start_matches("kvorum-");
+    if directory == "xtask" {
+        return Ok(directory.to_owned());
+    }
+    let manifest = root().join("crates").join(directory).join("Cargo.toml");
+    ensure!(
+        manifest.exists(),
+        "there is no crate {name} in crates/; stages and --full belong to `./run ci`"
+    );
+    Ok(format!("kvorum-{directory}"))
+}
+
+/// Prints the skips, the failures and the counts, and exits if anything has failed.
+fn summarize(mut results: TestResults, ran_every_stage: bool) -> Result<()> {
+    let mut lines = Vec::new();
     let skips = skips::read_log()?;
     let is_ci = std::env::var("CI").is_ok_and(|value| value == "true");
     for skip in &skips {
-        println!("skipped: {skip}");
+        lines.push(format!("skipped: {skip}"));
         if is_ci && !skip.is_allowed {
             let failure = format!("{skip} (skips.toml does not allow this skip)");
             results.failed.push(failure);
@@ -48,18 +82,23 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
     // A skipped test returns early, which nextest takes for a pass.
     let skipped: BTreeSet<&String> = skips.iter().map(|skip| &skip.test).collect();
     results.passed.retain(|test| !skipped.contains(test));
-    if tier == Tier::Full && only.is_empty() && skips.is_empty() {
+    if ran_every_stage && skips.is_empty() {
         let not_run = compat::find_listed_tests_not_run(&results.passed)?;
         results.failed.extend(not_run);
     }
 
     for failure in &results.failed {
-        println!("failed: {failure}");
+        lines.push(format!("failed: {failure}"));
     }
     let (passed, failed) = (results.passed.len(), results.failed.len());
-    match skipped.len() {
-        0 => println!("{passed} passed, {failed} failed"),
-        skipped => println!("{passed} passed, {failed} failed, {skipped} skipped"),
+    lines.push(match skipped.len() {
+        0 => format!("{passed} passed, {failed} failed"),
+        skipped => format!("{passed} passed, {failed} failed, {skipped} skipped"),
+    });
+    let summary = lines.join("\n") + "\n";
+    match std::env::var_os(SUMMARY_FILE_VARIABLE) {
+        Some(path) => std::fs::write(path, summary).context("cannot write the summary")?,
+        None => print!("{summary}"),
     }
     if failed > 0 {
         // An error would print a message after the line that has to come last.
@@ -69,7 +108,7 @@ pub(crate) fn run(tier: Tier, only: &[&str]) -> Result<()> {
 }
 
 /// Runs the stages in order and prints what they cost.
-fn run_stages(tier: Tier, stages: &[&Stage]) -> Result<TestResults> {
+fn run_stages(stages: &[&Stage]) -> Result<TestResults> {
     cost::clear_test_log()?;
     let total = CostMeter::start()?;
     let mut results = TestResults::default();
@@ -77,7 +116,7 @@ fn run_stages(tier: Tier, stages: &[&Stage]) -> Result<TestResults> {
     for stage in stages {
         println!("== {} ==", stage.name);
         let meter = CostMeter::start()?;
-        match stage.run(tier) {
+        match stage.run() {
             Ok(outcome) => results.add(outcome),
             Err(missing) => skips::record_stage(stage.name, &missing.to_string())?,
         }
@@ -109,7 +148,7 @@ fn select_stages(tier: Tier, only: &[&str]) -> Result<Vec<&'static Stage>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Tier, select_stages};
+    use super::{STAGES, Tier, find_package, select_stages};
 
     fn names(tier: Tier, only: &[&str]) -> Vec<&'static str> {
         let stages = select_stages(tier, only).expect("the stages exist");
@@ -117,17 +156,32 @@ mod tests {
     }
 
     #[test]
-    fn check_tier_installs_no_peers() {
-        assert!(!names(Tier::Check, &[]).contains(&"peers"));
-        assert!(names(Tier::Test, &[]).contains(&"peers"));
+    fn test_tier_installs_no_linters_or_peers() {
+        let test = names(Tier::Test, &[]);
+        assert_eq!(test, ["quick-build", "quick-tests", "seeds"]);
     }
 
     #[test]
-    fn full_tier_has_every_stage_of_the_test_tier() {
-        let full = names(Tier::Full, &[]);
-        for name in names(Tier::Test, &[]) {
-            assert!(full.contains(&name), "{name}");
+    fn ci_runs_each_stage_of_the_check_tier_once() {
+        let both = [names(Tier::Test, &[]), names(Tier::Ci, &[])].concat();
+        for name in names(Tier::Check, &[]) {
+            assert_eq!(both.iter().filter(|it| **it == name).count(), 1, "{name}");
         }
+    }
+
+    #[test]
+    fn full_tier_has_every_stage() {
+        assert_eq!(names(Tier::Full, &[]).len(), STAGES.len());
+    }
+
+    #[test]
+    fn crate_is_found_by_its_directory_or_package() {
+        for name in ["mvcc", "kvorum-mvcc", "crates/mvcc/"] {
+            assert_eq!(find_package(name).unwrap(), "kvorum-mvcc");
+        }
+        assert_eq!(find_package("xtask").unwrap(), "xtask");
+        let error = find_package("peers").unwrap_err().to_string();
+        assert!(error.contains("./run ci"), "{error}");
     }
 
     #[test]

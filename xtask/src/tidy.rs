@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 
 use crate::source::{self, Source};
-use crate::{arrows, codegen, compat, cycles, dialing, docs, planted};
+use crate::{arrows, codegen, compat, cycles, default_build, dialing, docs, planted};
 
 /// Maximum length of a source file, including tests. [`LONG_FILES`] lists the exceptions.
 const FILE_LINES_MAX: usize = 1_000;
@@ -59,6 +59,7 @@ pub(crate) fn run() -> Result<()> {
     codegen::check_up_to_date()?;
     planted::sources_with_bugs()?;
     let mut findings = arrows::forbidden_dependencies()?;
+    findings.extend(default_build::find_dependencies_built_twice()?);
     let sources = source::read_project_files(".rs")?;
     for source in &sources {
         check_file_style_rules(source, &mut findings);

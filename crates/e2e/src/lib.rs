@@ -7,7 +7,7 @@
 //! | variable | meaning |
 //! |---|---|
 //! | `KVORUM_ETCD` | path of our server; built if unset |
-//! | `KVORUM_ETCD_RELEASED` | path of our previous release's server; by default the one that `./run test previous-release` builds |
+//! | `KVORUM_ETCD_RELEASED` | path of our previous release's server; by default the one that `./run ci previous-release` builds |
 //! | `KVORUM_ETCD_OFFICIAL` | path of an etcd 3.7 to run in place of 3.7.1 |
 //! | `KVORUM_ETCDCTL` | path of our etcdctl; built if unset |
 //! | `KVORUM_ETCDUTL` | path of our etcdutl; built if unset |

@@ -90,15 +90,15 @@ pub fn third_party_file(name: &str, file: &str) -> Option<PathBuf> {
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix('\t'))
         .unwrap_or(match name {
-            "client-apiserver" => "not built; run `./run test apiserver-client`",
-            _ => "not installed; run `./run test peers other-clients`",
+            "client-apiserver" => "not built; run `./run ci apiserver-client`",
+            _ => "not installed; run `./run ci peers other-clients`",
         });
     record_skip(name, reason);
     None
 }
 
 /// Records that the test cannot run because `name` is missing, in the file that `KVORUM_SKIP_LOG` names. `./run test` and
-/// `./run check` set that variable, and report the test as skipped.
+/// `./run ci` set that variable, and report the test as skipped.
 ///
 /// # Panics
 /// Without the variable, or if the file cannot be written, because an unreported skip would look like a pass.
@@ -134,7 +134,7 @@ fn previous_release_binary() -> Option<PathBuf> {
     }
     record_skip(
         "previous-release",
-        "not built; run `./run test previous-release`, or set KVORUM_ETCD_RELEASED",
+        "not built; run `./run ci previous-release`, or set KVORUM_ETCD_RELEASED",
     );
     None
 }

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 use super::stages::run_cargo;
 use super::{cost, nextest};
+use crate::default_build::Packages;
 use crate::process::run_verbose;
 use crate::{peers, root};
 
@@ -14,7 +15,7 @@ use crate::{peers, root};
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     peers::install_third_party_programs()?;
     run_cargo("build --workspace --bins --examples")?;
-    let mut command = nextest::command("e2e")?;
+    let mut command = nextest::command(Packages::All, "e2e")?;
     // Without `--test`, nextest would also build the unit tests of every crate.
     if !arguments.contains(&"--test") {
         for program in list_test_programs()? {

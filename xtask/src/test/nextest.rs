@@ -5,7 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Tier, cost, skips};
+use super::{cost, skips};
+use crate::default_build::Packages;
 use crate::{developer_tools, root};
 
 /// The programs that end-to-end tests run. A test calls cargo itself unless `KVORUM_<NAME>` has their path.
@@ -31,23 +32,16 @@ pub(super) fn built_binary(name: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe()?.with_file_name(name))
 }
 
-/// The profile in `.config/nextest.toml` that selects the tests of a tier.
-pub(super) fn profile(tier: Tier) -> &'static str {
-    match tier {
-        Tier::Check => "check",
-        Tier::Test | Tier::Full => "full",
-    }
-}
-
 /// The environment variable that gives the tests the path of a program.
 pub(super) fn path_variable(program: &str) -> String {
     format!("KVORUM_{}", program.to_uppercase())
 }
 
 /// Returns the command that runs the tests of a profile, and records what each costs.
-pub(super) fn command(profile: &str) -> Result<Command> {
+pub(super) fn command(packages: Packages, profile: &str) -> Result<Command> {
     let mut command = developer_tools::NEXTEST.command()?;
-    command.args(["nextest", "run", "--workspace", "--profile", profile]);
+    command.args(["nextest", "run", "--profile", profile]);
+    command.args(packages.arguments());
     command.env(cost::TEST_LOG_VARIABLE, cost::test_log_path());
     Ok(command)
 }
@@ -55,6 +49,7 @@ pub(super) fn command(profile: &str) -> Result<Command> {
 /// Runs the tests of a profile that match a filter, with `substitutes` in place of the built binaries of the same
 /// name. The report stays in `target/nextest/PROFILE/junit.xml`.
 pub(super) fn run(
+    packages: Packages,
     profile: &str,
     filter: &str,
     substitutes: &[(&str, PathBuf)],
@@ -63,7 +58,7 @@ pub(super) fn run(
     if report.exists() {
         std::fs::remove_file(&report)?;
     }
-    let mut command = command(profile)?;
+    let mut command = command(packages, profile)?;
     command.args(["--filterset", filter]);
     // nextest would print PASS for the tests that record a skip.
     command.env(skips::LOG_VARIABLE, skips::log_path());

@@ -8,6 +8,7 @@ use anyhow::Result;
 
 use super::nextest::{self, TestResults};
 use super::{Tier, arm64};
+use crate::default_build::{self, Packages};
 use crate::dist::{binaries, host_target};
 use crate::installer::CannotInstall;
 use crate::process::run_verbose;
@@ -22,8 +23,10 @@ pub(super) struct Stage {
 enum Action {
     /// Passes or fails as a whole.
     Check(fn() -> Result<()>),
-    /// Runs the test functions that no other stage has, or the quick ones among them.
-    Tests,
+    /// Runs the quick ones among the test functions that CI runs.
+    QuickTests,
+    /// Runs the test functions that no other stage has.
+    RemainingTests,
     /// Runs the test functions that match this nextest filter.
     FilteredTests(&'static str),
     /// The same, with the programs of another build in place of the usual ones.
@@ -35,8 +38,22 @@ enum Action {
 /// Builds programs, and returns their names and paths.
 type Build = fn() -> Result<Vec<(&'static str, PathBuf)>>;
 
-const ALL_TIERS: &[Tier] = &[Tier::Check, Tier::Test, Tier::Full];
-const TEST_AND_FULL: &[Tier] = &[Tier::Test, Tier::Full];
+// CI runs `Tier::Test` and then `Tier::Ci`, so no stage is in both.
+const QUICK: &[Tier] = &[Tier::Test, Tier::Check, Tier::Full];
+const STYLE: &[Tier] = &[Tier::Check, Tier::Ci, Tier::Full];
+const CI: &[Tier] = &[Tier::Ci, Tier::Full];
+
+/// The tests that need neither root nor any program that is not ours, such as git or xz.
+const SELF_CONTAINED: &str = "(
+    (not package(kvorum-e2e) and not (package(xtask) and test(/^dist::assets::/)))
+    or (
+        test(/^(bad_input|command_line|damage|flags|lifecycle|own_client|pages|run_script|services|settings|watch)::/)
+        and not test(/::official$/)
+    )
+)";
+
+/// Self-contained tests that would take `./run test` over five minutes.
+const SLOW: &str = "binary_id(kvorum-sim::seeds)";
 
 /// Slow tests that CI can spare, because it keeps a similar one: with another release, object store, size or fault.
 const VARIANTS: &str = "(
@@ -54,9 +71,9 @@ const VARIANTS: &str = "(
 )";
 
 pub(super) const STAGES: &[Stage] = &[
-    check("format", ALL_TIERS, || run_cargo("fmt --all --check")),
-    check("tidy", ALL_TIERS, tidy::run),
-    check("clippy", ALL_TIERS, || {
+    check("format", STYLE, || run_cargo("fmt --all --check")),
+    check("tidy", STYLE, tidy::run),
+    check("clippy", STYLE, || {
         run_cargo("clippy --workspace --all-targets --quiet -- -Dwarnings")
     }),
     check("docs", &[Tier::Full], build_docs),
@@ -65,19 +82,25 @@ pub(super) const STAGES: &[Stage] = &[
         run_cargo("check --quiet --package=kvorum-embed --no-default-features")
     }),
     check("site", &[Tier::Full], docs::site::build),
-    check("licences", TEST_AND_FULL, check_licences_and_bans),
-    check("dashboard", TEST_AND_FULL, dashboard::run_npm_checks),
-    check("build", ALL_TIERS, build_everything),
-    check("doctests", TEST_AND_FULL, || {
+    check("licences", CI, check_licences_and_bans),
+    check("dashboard", CI, dashboard::run_npm_checks),
+    check("quick-build", QUICK, || build(Packages::Default)),
+    Stage {
+        name: "quick-tests",
+        tiers: QUICK,
+        action: Action::QuickTests,
+    },
+    check("build", CI, build_everything),
+    check("doctests", CI, || {
         run_cargo("test --workspace --doc --no-fail-fast --quiet")
     }),
-    check("peers", TEST_AND_FULL, peers::install_third_party_programs),
+    check("peers", CI, peers::install_third_party_programs),
     check("previous-release", &[Tier::Full], previous_release::build),
-    check("lint", TEST_AND_FULL, lint::run),
+    check("lint", CI, lint::run),
     Stage {
         name: "tests",
-        tiers: ALL_TIERS,
-        action: Action::Tests,
+        tiers: CI,
+        action: Action::RemainingTests,
     },
     check(
         "apiserver-client",
@@ -156,7 +179,7 @@ pub(super) const STAGES: &[Stage] = &[
         ),
     },
     // The debug build, because another one would take longer than these seeds.
-    check("seeds", ALL_TIERS, || {
+    check("seeds", QUICK, || {
         run_verbose(Command::new(nextest::built_binary("sim")?).args(["--seeds", "0..40"]))
     }),
     check("thousand-seeds", &[Tier::Full], || {
@@ -189,8 +212,8 @@ const fn full_tier_tests(name: &'static str, filter: &'static str) -> Stage {
     }
 }
 
-/// The nextest filter for the tests that have no stage of their own.
-fn remaining_tests() -> String {
+/// The nextest filter for the tests that CI runs: those that have no stage in the full tier.
+fn ci_tests() -> String {
     let filters = STAGES.iter().filter_map(|stage| match stage.action {
         Action::FilteredTests(filter) | Action::FilteredTestsOnBuild(filter, _) => {
             Some(format!("not ({filter})"))
@@ -198,6 +221,31 @@ fn remaining_tests() -> String {
         _ => None,
     });
     Vec::from_iter(filters).join(" and ")
+}
+
+/// Splits [`ci_tests`] between `./run test` and `./run ci`.
+fn quick_tests() -> String {
+    let left_out = default_build::LEFT_OUT.join("|");
+    format!("({SELF_CONTAINED} and not ({SLOW}) and not package(/^({left_out})$/))")
+}
+
+/// Builds `packages`, and runs those of CI's tests that match `filter`.
+fn run_ci_tests(packages: Packages, filter: &str) -> Result<TestResults> {
+    build(packages)?;
+    let filter = format!("{filter} and {}", ci_tests());
+    nextest::run(packages, "full", &filter, &[])
+}
+
+/// Runs the self-contained tests of some packages, also the slow ones.
+pub(super) fn run_tests_of_packages(names: &[String]) -> Result<TestResults> {
+    let is_left_out = |name: &String| default_build::LEFT_OUT.contains(&name.as_str());
+    let packages = match names.iter().any(is_left_out) {
+        true => Packages::All,
+        false => Packages::Default,
+    };
+    let names = names.join("|");
+    let filter = format!("package(/^({names})$/) and {SELF_CONTAINED}");
+    run_ci_tests(packages, &filter)
 }
 
 impl Stage {
@@ -208,24 +256,26 @@ impl Stage {
     }
 
     /// A failed command counts as one failure, so that the later stages still run. An error means that the stage was skipped.
-    pub(super) fn run(&self, tier: Tier) -> Result<TestResults, CannotInstall> {
+    pub(super) fn run(&self) -> Result<TestResults, CannotInstall> {
         let passed = |()| TestResults {
             passed: vec![self.name.to_owned()],
             failed: Vec::new(),
         };
         let outcome = match self.action {
             Action::Check(run) => run().map(passed),
-            Action::Tests => build_everything()
-                .and_then(|()| nextest::run(nextest::profile(tier), &remaining_tests(), &[])),
+            Action::QuickTests => run_ci_tests(Packages::Default, &quick_tests()),
+            Action::RemainingTests => {
+                run_ci_tests(Packages::All, &format!("not {}", quick_tests()))
+            }
             Action::FilteredTests(filter) => {
-                build_everything().and_then(|()| nextest::run("full", filter, &[]))
+                build_everything().and_then(|()| nextest::run(Packages::All, "full", filter, &[]))
             }
             Action::FilteredTestsOnBuild(filter, build) => build_everything()
                 .and_then(|()| build())
-                .and_then(|programs| nextest::run("full", filter, &programs)),
+                .and_then(|programs| nextest::run(Packages::All, "full", filter, &programs)),
             Action::TestsOnBuild(build) => build_everything()
                 .and_then(|()| build())
-                .and_then(|programs| nextest::run(self.name, "all()", &programs)),
+                .and_then(|programs| nextest::run(Packages::All, self.name, "all()", &programs)),
         };
         outcome.or_else(|error| match error.downcast() {
             Ok(missing) => Err(missing),
@@ -247,9 +297,13 @@ pub(super) fn run_cargo(arguments: &str) -> Result<()> {
     run_verbose(&mut cargo(arguments))
 }
 
-/// Features are resolved per selection of packages, so selecting fewer would rebuild most of the workspace.
+/// Features are resolved per selection of packages, so selecting any others would rebuild most of the workspace.
+fn build(packages: Packages) -> Result<()> {
+    run_verbose(cargo("build --all-targets").args(packages.arguments()))
+}
+
 fn build_everything() -> Result<()> {
-    run_cargo("build --workspace --all-targets --quiet")
+    build(Packages::All)
 }
 
 /// Builds the static programs that `cargo xtask dist` packages.
@@ -275,7 +329,7 @@ fn check_licences_and_bans() -> Result<()> {
 mod tests {
     use anyhow::Context as _;
 
-    use super::{CannotInstall, Duration, TEST_AND_FULL, Tier, check, run_cargo};
+    use super::{CI, CannotInstall, Duration, Tier, check, run_cargo};
 
     #[test]
     fn stage_of_the_full_tier_fails_after_an_hour() {
@@ -285,13 +339,13 @@ mod tests {
         };
         assert!(fails(&[Tier::Full], 61));
         assert!(!fails(&[Tier::Full], 59));
-        assert!(!fails(TEST_AND_FULL, 61));
+        assert!(!fails(CI, 61));
     }
 
     #[test]
     fn failing_command_counts_as_one_failure_of_its_stage() {
         let stage = check("broken", &[], || run_cargo("--no-such-flag"));
-        let results = stage.run(Tier::Check).unwrap();
+        let results = stage.run().unwrap();
         assert_eq!((results.passed.len(), results.failed.len()), (0, 1));
         assert!(results.failed[0].starts_with("broken: "), "{results:?}");
     }
@@ -301,6 +355,6 @@ mod tests {
         let stage = check("unequipped", &[], || {
             Err(CannotInstall("no root".into())).context("cannot set up")
         });
-        assert_eq!(stage.run(Tier::Check).unwrap_err().0, "no root");
+        assert_eq!(stage.run().unwrap_err().0, "no root");
     }
 }

@@ -73,7 +73,7 @@ fn build_artifacts(directory: &Path) -> Result<()> {
         );
         ensure!(
             built.exists(),
-            "{name} is not built; run `./run test packages`"
+            "{name} is not built; run `./run ci packages`"
         );
         fs::hard_link(built, bin.join(name))?;
     }

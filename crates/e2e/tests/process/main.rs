@@ -8,5 +8,6 @@ mod lifecycle;
 mod notify;
 mod pages;
 mod preflight;
+mod run_script;
 mod running_server;
 mod settings;
