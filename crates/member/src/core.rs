@@ -244,6 +244,8 @@ impl Core {
         } = recovered;
         let mut consensus =
             Consensus::restore_as_single_member(config, &snapshot, hard_state, entries, changes)?;
+        // A log with only the founding entries leads to an empty store, so keys can only have come from a snapshot.
+        // Consensus ignores this after the first start.
         if apply.read_view().keys.current_revision() > EMPTY_REVISION {
             consensus.mark_restored_from_snapshot();
         }
@@ -291,6 +293,7 @@ impl Core {
             outputs: VecDeque::new(),
         };
         if !core.apply.grants().is_empty() {
+            // The deadlines are not part of a checkpoint, and replay reports only the leases that are granted after it.
             let leases = core.apply.grants().to_restore_input();
             core.queues.lease.push_back(leases);
         }
@@ -353,7 +356,13 @@ impl Core {
                 consensus::ConsensusInput::ProposeConfChange(change)
             }
             CoreInput::LogRead(result) => consensus::ConsensusInput::LogRead(result),
-            CoreInput::Read(token) => consensus::ConsensusInput::Read(token),
+            CoreInput::Read(token) => {
+                assert!(
+                    token.0 < router::CONFIRM_TOKENS,
+                    "the highest bit of a read token is reserved for the core's own reads"
+                );
+                consensus::ConsensusInput::Read(token)
+            }
             CoreInput::Message(message) => consensus::ConsensusInput::Message(message),
             CoreInput::Snapshot { message, state } => {
                 let metadata = message
@@ -361,6 +370,8 @@ impl Core {
                     .as_ref()
                     .and_then(|it| it.metadata.as_ref());
                 let index = state.applied_index();
+                // Consensus sees only the message. If the state were at another index, the log would continue it at the
+                // wrong entry.
                 if metadata.map(raftpb::SnapshotMetadata::index) != Some(index.0) {
                     return self.emit_received_snapshot_outcome(index, false);
                 }
@@ -369,6 +380,8 @@ impl Core {
                     self.input(CoreInput::History(differs));
                     return self.emit_received_snapshot_outcome(index, false);
                 }
+                // The state waits here until consensus has accepted or refused the message. A repeated snapshot keeps
+                // the first copy.
                 self.received.entry(index).or_insert(state);
                 consensus::ConsensusInput::Snapshot(message)
             }
@@ -405,6 +418,7 @@ impl Core {
                 if self.apply.applied_index() > self.last_checkpoint() {
                     return;
                 }
+                // A checkpoint must be newer than the last one, so an idle member needs an entry first.
                 consensus::ConsensusInput::AdvanceLog
             }
             CoreInput::LowDiskSpace(merge_bytes) => {
@@ -536,6 +550,7 @@ impl Core {
     /// When to call [`Self::run_until_idle`] again if no input arrives. Does not account for ticks.
     pub fn deadline(&self) -> Option<Moment> {
         if self.apply.compaction_pending() {
+            // The earliest possible moment means that the next step of the compaction is due at once.
             return Some(Moment::default());
         }
         self.deadline_ignoring_compaction()
@@ -612,14 +627,21 @@ impl Core {
         &self.apply
     }
 
-    /// Panics if an invariant is violated. Does a full scan; for tests and the simulator.
+    /// Panics unless the checkpoint, applied, committed, durable and last indexes are in order. This takes constant time,
+    /// so the server calls it after every step of a state machine.
+    pub fn check_positions(&self) {
+        self.consensus.assert_index_order();
+        self.assert_applied_index_in_bounds();
+    }
+
+    /// Panics if an invariant is violated. Only tests and the simulator call this: it scans the whole state, which would
+    /// stall a server, and it relies on sound files and honest peers.
     pub fn check_invariants(&self) {
         self.consensus.check_invariants();
         self.log.check_invariants();
         self.apply.check_invariants();
         self.lease.check_invariants();
-        self.checkpoints
-            .check_invariants(self.apply.applied_index());
+        self.checkpoints.check_invariants();
         self.assert_wal_not_ahead_of_raft();
         self.assert_applied_index_in_bounds();
     }
@@ -642,6 +664,10 @@ impl Core {
         assert!(
             applied <= self.status().committed,
             "applied an uncommitted entry"
+        );
+        assert!(
+            self.last_checkpoint() <= applied,
+            "checkpoint is ahead of the applied index"
         );
     }
 }

@@ -269,6 +269,7 @@ impl DiskSpaceTracker {
         // The disk space reserve grows only by doubling.
         let is_enough = self.reserve_bytes.is_some()
             && (needs.reserve_bytes < 2 * held || needs.reserve_bytes == held);
+        // The old reserve is released before the new one is allocated, so its space counts as free.
         let with_held = FreeBytesAndInodes {
             bytes: free.bytes.saturating_add(held),
             ..free
@@ -295,6 +296,8 @@ impl DiskSpaceTracker {
             self.free_since_cleaning = None;
             return false;
         }
+        // Another cleanup is due only after the free space has fallen by a step from its highest value since the last
+        // one.
         let most = self.free_since_cleaning.unwrap_or(0).max(free.bytes);
         let is_due = self.free_since_cleaning.is_none()
             || free.bytes + needs.free.bytes / CLEANUP_STEP_DIVISOR <= most;

@@ -62,6 +62,7 @@ impl Quota {
 pub fn check(stored_bytes: u64, quota: Quota, cost_bytes: u64) -> Result<(), RequestError> {
     match quota {
         Quota::Bytes(quota)
+            // A request that adds nothing always passes, so that a full store can be emptied.
             if cost_bytes > 0 && stored_bytes.saturating_add(cost_bytes) >= quota =>
         {
             Err(RequestError::NoSpace)
@@ -104,6 +105,7 @@ pub fn txn_cost(txn: &TxnRequest, cost: &impl Fn(&PutRequest) -> u64) -> u64 {
         });
         costs.sum()
     };
+    // Only one branch runs, and the proposer cannot know which.
     branch_cost(&txn.success).max(branch_cost(&txn.failure))
 }
 
@@ -201,6 +203,7 @@ impl NoSpaceRecovery {
         self.is_for_disk = usage.is_disk_short || (self.is_for_disk && usage.is_alarm_raised);
         let earlier = self.since.take();
         let remedy = self.needed_action(usage)?;
+        // The delay starts over unless the same remedy was needed at the last poll.
         let since = match earlier {
             Some((before, since)) if before == remedy => since,
             _ => now,

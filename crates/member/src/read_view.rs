@@ -21,6 +21,8 @@ pub struct ReadView {
     pub applied: LogIndex,
     /// The term of the last applied entry.
     pub term: Term,
+    /// The index of the checkpoint or snapshot that this member's state began with; 0 for none. It is not replicated.
+    pub restored: LogIndex,
     /// The replicated state other than keys and leases.
     pub cluster: Arc<ClusterState>,
     /// The size of the lease table, which only the core can read.

@@ -101,6 +101,7 @@ impl MemoryMonitor {
         let (started, plan) = (Instant::now(), self.member.memory().plan());
         let reserved_bytes = self.member.with_read_view(|view| {
             let auth = &view.cluster.auth;
+            // Measuring the users and roles visits them all, so it is repeated only after they have changed.
             if self.auth_size.0 != auth.status().revision {
                 self.auth_size = (auth.status().revision, auth.encoded_bytes());
             }
@@ -114,6 +115,7 @@ impl MemoryMonitor {
             .sum();
         self.scan_times = [self.scan_times[1], scan_started.elapsed()];
         let mut used_bytes = self.measure_anonymous_bytes() + file_bytes;
+        // The allocator keeps freed memory, which must not be the reason to hold back writes.
         if used_bytes + reserved_bytes >= plan.tight_bytes()
             && started >= self.next_release
             && let Some(release) = RELEASE_HOOK.get()

@@ -131,6 +131,7 @@ impl PublishedState {
     #[must_use]
     pub fn disk_condition(&self) -> DiskCondition {
         match *self.write_deadline.lock() {
+            // The core thread is itself blocked in that write, so it cannot publish the stall.
             Some(deadline) if deadline <= Instant::now() => DiskCondition::Stalled,
             _ => self.standing().disk,
         }
@@ -375,6 +376,7 @@ impl PublishedState {
 
     /// Replaces the published read view and the values derived from it.
     pub(super) fn publish_view(&self, view: Arc<ReadView>) {
+        self.with_read_view(|old| assert_view_advances(old, &view));
         // Permission changes reach the watch thread before the view and its events, so that no watcher sees a
         // change made after it lost its permission.
         if self.with_read_view(|old| old.cluster.auth.status()) != view.cluster.auth.status() {
@@ -398,6 +400,16 @@ impl PublishedState {
 
     /// Publishes the current Raft term and leader.
     pub(super) fn set_leadership(&self, leadership: &Leadership) {
+        let term = self.term();
+        assert!(
+            leadership.term >= term,
+            "the published term must not fall: {} after {term}",
+            leadership.term
+        );
+        assert!(
+            leadership.settled || !leadership.alone,
+            "only a settled leader may skip the read index"
+        );
         self.term.store(leadership.term.0, Ordering::Relaxed);
         if self.has_leader() && leadership.leader == MemberId(0) {
             *self.leader_lost_at.lock() = Some(Instant::now());
@@ -410,6 +422,24 @@ impl PublishedState {
         // A thread that reads `true` also sees the view that was published before.
         self.is_sole_voter.store(leadership.alone, Ordering::SeqCst);
     }
+}
+
+/// A read that returned an older revision than an earlier one would break linearizability.
+fn assert_view_advances(old: &ReadView, new: &ReadView) {
+    assert!(
+        new.applied >= old.applied,
+        "the published index must not fall: {} after {}",
+        new.applied.0,
+        old.applied.0
+    );
+    // A peer decides what is in a snapshot. It rightly has a lower revision if it replaces a state that has diverged, or
+    // that was restored while the cluster was not.
+    let is_snapshot = new.restored != old.restored;
+    let (old, new) = (old.keys.current_revision(), new.keys.current_revision());
+    assert!(
+        new >= old || is_snapshot,
+        "the published revision must not fall: {new} after {old}"
+    );
 }
 
 fn is_learner(identity: MemberIdentity, view: &ReadView) -> bool {
@@ -427,16 +457,49 @@ mod tests {
     use super::*;
     use crate::watch_thread;
 
-    #[test]
-    fn publishing_read_view_leaves_earlier_views_unchanged() {
-        let mut store = Store::new();
-        let view = |store: &Store| ReadView {
+    fn view(store: &Store) -> ReadView {
+        ReadView {
             keys: store.view(),
             applied: LogIndex(1),
             term: Term(1),
+            restored: LogIndex(0),
             cluster: Arc::new(ClusterState::default()),
             leases: kvorum_member::lease::LeaseTableSize::default(),
-        };
+        }
+    }
+
+    /// Goes from revision 2 back to revision 1, in a state that began at the index `restored`.
+    fn go_back_one_revision(restored: LogIndex) {
+        let mut store = Store::new();
+        let (applied, empty) = (LogIndex(5), view(&store));
+        let mut txn = store.begin();
+        txn.put(b"k", b"v", LeaseId(0));
+        txn.finish().expect("commit put");
+        assert_view_advances(
+            &view(&store),
+            &ReadView {
+                applied,
+                restored,
+                ..empty
+            },
+        );
+    }
+
+    #[test]
+    #[should_panic = "the published revision must not fall: 1 after 2"]
+    fn falling_revision_stops_the_member() {
+        go_back_one_revision(LogIndex(0));
+    }
+
+    /// Guards against an assertion that a peer can trigger.
+    #[test]
+    fn snapshot_may_lower_the_revision() {
+        go_back_one_revision(LogIndex(5));
+    }
+
+    #[test]
+    fn publishing_read_view_leaves_earlier_views_unchanged() {
+        let mut store = Store::new();
         let identity = MemberIdentity {
             cluster: ClusterId(1),
             member: MemberId(2),

@@ -119,6 +119,7 @@ impl WatchHandle {
         requires_leader: bool,
         view: impl FnOnce() -> View,
     ) -> StreamId {
+        // The stream is counted before it takes its view, so `forward_core_output` skips no event that the view lacks.
         self.streams.fetch_add(1, Ordering::SeqCst);
         let stream = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
         self.send(WatchCommand::Open {
@@ -287,6 +288,7 @@ impl WatchThread {
             }
             free_memory::release_if_due();
             let sleep = match self.hub.next_deadline() {
+                // Catching up has to wait for clients to read, which sends no command, so the thread polls.
                 _ if self.hub.has_catch_up_work() && self.unsent.is_full() => MEMORY_POLL_INTERVAL,
                 _ if self.hub.has_catch_up_work() => Duration::ZERO,
                 Some(deadline) => self.clock.duration_until(deadline).min(SLEEP_MAX),
@@ -455,6 +457,7 @@ impl WatchThread {
     ) -> Instant {
         let id = message.stream;
         let Some(stream) = self.streams.get_mut(&id) else {
+            // The stream has closed since the hub made this message.
             return since;
         };
         let bytes = message.encoded_len();
@@ -509,6 +512,7 @@ impl WatchThread {
             }
             WatchDestination::Internal(_) => 0,
         };
+        // The stream has capacity again, so its client may send further requests.
         stream.held_credits.clear();
         let sent_messages = stream.queued_sizes.len().saturating_sub(queued);
         let sent_bytes = stream.queued_sizes.drain(..sent_messages).sum();
@@ -534,6 +538,7 @@ impl WatchThread {
             && let WatchDestination::Client(sink, _) = &stream.target
             && sink.capacity().is_exhausted()
         {
+            // A client that does not read its responses must not be able to cause more of them.
             stream.held_credits.push(credit);
         }
     }
@@ -584,6 +589,7 @@ impl LastMessageCache {
             let chunks = std::iter::once(message.head.clone()).chain(chunks);
             return ReplyBody::from_lazy_chunks(message.encoded_len(), chunks);
         }
+        // Watchers of the same event share its buffers, so comparing addresses is enough, and costs nothing.
         let is_same = |a: &Bytes, b: &Bytes| a.as_ptr() == b.as_ptr() && a.len() == b.len();
         if let Some(last) = last
             && is_same(&last.head, &message.head)

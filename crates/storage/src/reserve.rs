@@ -54,6 +54,7 @@ impl<V: Vfs> DiskReserve<V> {
             .and_then(|mut file| file.reserve(bytes));
         match taken {
             Ok(()) => Ok(true),
+            // A failed allocation may keep a part of the space, which the full disk needs.
             Err(error) if is_disk_full(&error) => self.release().map(|()| false),
             Err(error) => Err(error),
         }

@@ -126,8 +126,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/consensus/driver/ready.rs",
         drill: None,
         change: (
-            "if self.gates.is_empty() {\n            self.node.on_persist_ready(batch);",
-            "if BUG || self.gates.is_empty() {\n            self.node.on_persist_ready(batch);",
+            "if self.pending_appends.is_empty() {",
+            "if BUG || self.pending_appends.is_empty() {",
         ),
     },
     Bug {
@@ -282,8 +282,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/consensus/driver/ready.rs",
         drill: Some("snapshots"),
         change: (
-            "self.flow.clear();",
-            "if !BUG {\n            self.flow.clear();\n        }",
+            "self.commit_queue.clear();",
+            "if !BUG {\n            self.commit_queue.clear();\n        }",
         ),
     },
     Bug {
@@ -407,9 +407,24 @@ pub(super) const BUGS: &[Bug] = &[
         name: "a lease ends one tick early",
         file: "member/src/lease/deadlines.rs",
         drill: None,
+        change: ("let has_expired = ", "let has_expired = BUG || "),
+    },
+    Bug {
+        name: "a lease ends one tick early",
+        file: "member/src/lease/deadlines.rs",
+        drill: None,
         change: (
             "if end > now {\n                break;",
             "if end > now + Duration::from_millis(if BUG { 100 } else { 0 }) {\n                break;",
+        ),
+    },
+    Bug {
+        name: "a keep-alive is granted while the revoke is in the log",
+        file: "member/src/lease/deadlines.rs",
+        drill: Some("snapshots"),
+        change: (
+            "self.leases[&id].expiry <= now;",
+            "self.leases[&id].expiry <= now || BUG;",
         ),
     },
     Bug {

@@ -113,6 +113,7 @@ impl LeaderView<'_> {
                     .map_err(JoinAnswer::Wait)?;
                 Ok(MembershipChange::Promote(id))
             }
+            // The change has been made already, so a repeated request gets the same answer and changes nothing.
             (Some(_), _) => Err(JoinAnswer::Done(self.members())),
             (None, JoinStep::Promote) => Err(JoinAnswer::Refused(format!("{id} is not a member"))),
             (None, _) => self.next_change_for_entry(request),
@@ -125,6 +126,8 @@ impl LeaderView<'_> {
             .map_err(JoinAnswer::Refused)?;
         self.check_entry(predecessor).map_err(JoinAnswer::Wait)?;
         match (request.step, predecessor.map(ClusterMember::id)) {
+            // A member is removed only once the applicant has named it. Until then, the applicant gets the list in an
+            // offer.
             (JoinStep::Enter { replaces }, Some(old)) if replaces == Some(old.0) => {
                 Ok(MembershipChange::Remove(old))
             }
@@ -200,6 +203,7 @@ impl LeaderView<'_> {
             .members()
             .filter(|it| request.shares_url_with(it));
         match (at_url.next(), at_url.next()) {
+            // A member that was added by an operator and has never started has no name yet.
             (Some(old), None) if has_name(old) || old.name.is_empty() => Ok(Some(old)),
             (Some(old), None) => Err(format!(
                 "this peer URL belongs to member {}, whose name is {:?}",

@@ -32,6 +32,7 @@ pub fn check_alarms(alarms: &Alarms, request: &Payload) -> Result<(), RequestErr
     if touches_data && alarms.is_raised(AlarmType::Corrupt) {
         return Err(RequestError::Corrupt);
     }
+    // Deletes and compactions cost nothing, so a full cluster can still free its space.
     if alarms.is_raised(AlarmType::Nospace) && quota::request_cost(request) > 0 {
         return Err(RequestError::NoSpace);
     }

@@ -24,6 +24,7 @@ pub(super) fn apply_conf_change(
     let index = LogIndex(state.applied.0 + 1);
     let change = MembershipChange::from_wire(&wire).map_err(|error| NoResponse::fatal(&error))?;
     if let Err(error) = state.cluster().membership.check_change(&change) {
+        // Consensus hears of every change in the log. The ID 0 tells it that this one has no effect.
         let change = ConfChange {
             node_id: Some(0),
             ..wire
@@ -60,6 +61,7 @@ pub(super) fn set_member_attributes(
     let attributes = request.member_attributes.unwrap_or_default();
     let membership = &mut state.cluster_mut().membership;
     if !membership.set_attributes(id, attributes.name, attributes.client_urls) {
+        // The other members know this member if they accepted its request, so this member's list differs from theirs.
         return Err(NoResponse::fatal(&format_args!(
             "cannot set the name and client URLs of unknown member {id}; on trial, --max-learners must be that of the voters"
         )));
@@ -80,6 +82,7 @@ pub(super) fn set_cluster_version(
         ))
     })?;
     if version.without_patch() > SERVER_VERSION.without_patch() {
+        // A newer cluster may log requests that this release would apply differently.
         return Err(NoResponse::fatal(&format_args!(
             "cluster version {version} is newer than server version {SERVER_VERSION}"
         )));

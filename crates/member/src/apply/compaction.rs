@@ -47,6 +47,12 @@ pub(super) struct PendingCompactions {
 impl PendingCompactions {
     /// Defers a physical compaction's response until all records up to `revision` are removed.
     pub(super) fn defer_response(&mut self, revision: i64, id: RequestId, response: ApplyResponse) {
+        assert!(
+            self.waiting
+                .last()
+                .is_none_or(|(last, ..)| *last <= revision),
+            "physical compactions must wait in the order of their revisions"
+        );
         self.waiting.push((revision, id, response));
     }
 
@@ -81,6 +87,7 @@ impl PendingCompactions {
             records: removed,
             hash,
         });
+        // A later compaction includes the earlier ones, so it answers their clients too.
         let done = self
             .waiting
             .partition_point(|(waits_for, ..)| *waits_for <= revision);

@@ -33,6 +33,7 @@ pub(super) fn begin_delete(
 ) -> Result<(Interval, DeleteRangeResult), RequestError> {
     let interval = Interval::from_wire(delete.key.clone(), delete.range_end.clone());
     let (view, mut result) = (writer.view(), DeleteRangeResult::default());
+    // Only the member with the waiting client reads the previous values.
     if delete.prev_kv && reply.needs_reply {
         let range = RangeRequest {
             key: delete.key.clone(),
@@ -42,6 +43,7 @@ pub(super) fn begin_delete(
         if reply.admit(view, &range) {
             result.previous = view.live_records(&interval).collect::<Result<_, _>>()?;
         } else {
+            // They are too large to read during apply, so the response keeps the view from before the delete.
             result.pending_previous = Some(Box::new(PendingRange::new(view, range)));
         }
     }

@@ -20,6 +20,7 @@ pub(super) fn grant(
 ) -> Result<ApplyResponse, NoResponse> {
     let (id, ttl_seconds) = (LeaseId(request.id), request.ttl);
     if id == LeaseId(0) {
+        // The ID 0 stands for no lease. The proposer replaces it, so only an entry from elsewhere can have it.
         return Err(RequestError::LeaseNotFound.into());
     }
     if ttl_seconds > TTL_SECONDS_MAX {
@@ -43,6 +44,7 @@ pub(super) fn revoke(
     effects: &mut Vec<ApplyEffect>,
 ) -> Result<ApplyResponse, RequestError> {
     let (_, events) = state.with_write_txn(|writer| writer.delete_keys_of_lease(id, usize::MAX));
+    // An unknown lease has no keys, so nothing was written before this error.
     state.grants.revoke(id).ok_or(RequestError::LeaseNotFound)?;
     effects.extend(events.map(ApplyEffect::Events));
     effects.push(ApplyEffect::Lease(LeaseInput::Revoked(id)));

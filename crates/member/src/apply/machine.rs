@@ -81,6 +81,7 @@ impl LocalIdentity {
     /// Whether this process proposed the request, so that a client may be waiting for it.
     pub fn is_own_proposal(&self, id: RequestId) -> bool {
         let member = |id: RequestId| id.0 >> (u64::BITS - MEMBER_BITS);
+        // A lower ID of this member was proposed before its restart, and that client is gone.
         member(id) == member(self.first_request) && id >= self.first_request
     }
 }
@@ -301,6 +302,7 @@ impl Apply {
     }
 
     fn install_snapshot(&mut self, new: Self) {
+        // The snapshot has come from a peer, so this is an error and not an assertion.
         if new.state.applied <= self.state.applied {
             let (new, old) = (new.state.applied.0, self.state.applied.0);
             self.stop_with_fatal_error(format!(
@@ -314,6 +316,7 @@ impl Apply {
                 .push_back(ApplyEffect::Tokens(TokenChange::RevokeAll));
         }
         let counts = self.state.store.counters();
+        // The counters feed metrics, which must not fall when the state is replaced.
         self.state = new.state;
         self.state.store.inherit_counters(counts);
         let compactions = std::mem::replace(&mut self.compactions, new.compactions);
@@ -327,6 +330,7 @@ impl Apply {
             ApplyEffect::AlarmsChanged,
             ApplyEffect::CompactionScheduled { revision },
         ]);
+        // The snapshot has replaced the records that these compactions were waiting to remove.
         self.effects.extend(compactions.into_replies());
         self.release_reads_up_to_applied_index();
         self.effects
@@ -347,6 +351,7 @@ impl Apply {
                 .run_slice(&mut self.state, cost_max, &mut effects)
             else {
                 self.sliced = Some(entry);
+                // The entry is unfinished, so nothing is published: readers keep the view from before it.
                 return self.spare_effects.put_back(effects);
             };
             // The slice ends with the entry, so that a series of large entries cannot starve checkpoints.
@@ -358,6 +363,7 @@ impl Apply {
         if let Some(entries) = self.recorder.take_entries() {
             self.effects.push_back(ApplyEffect::Entries(entries));
         }
+        // The view goes first, so that a client that has its reply or event can read what it has written.
         self.effects
             .push_back(ApplyEffect::Published(self.state.read_view().into()));
         self.effects.extend(effects.drain(..));
@@ -365,6 +371,7 @@ impl Apply {
         self.release_reads_up_to_applied_index();
         self.effects
             .push_back(ApplyEffect::Applied(self.state.applied));
+        // The entries before the failed one were applied, so their effects are released before the member stops.
         if let Err((index, FatalError { cause, reason })) = outcome {
             let reason = format!("cannot apply log entry {index}: {reason}");
             self.stop_with_fatal_error(FatalError { cause, reason });
@@ -454,6 +461,7 @@ impl Apply {
                 let request = decode_request(data, &mut self.spare_txn)?;
                 subject = EntrySubject::from_request(request.payload.as_ref(), &self.state);
                 let in_header = || request.header.as_ref().map_or(0, |header| header.id);
+                // An entry has two places for the ID, and the one in the header counts only if the other is empty.
                 let id = RequestId(if request.id == 0 {
                     in_header()
                 } else {
@@ -465,6 +473,7 @@ impl Apply {
                 let result = self.apply_request(info, principal, request.payload, effects);
                 self.journal.note_user(request.header);
                 if self.is_mid_entry() {
+                    // The entry goes on in slices, and `finish_sliced_entry` does the rest.
                     return Ok(());
                 }
                 (id, Some(result))
@@ -518,8 +527,10 @@ impl Apply {
                 Err(error)
             }
             Err(NoResponse::Fatal(reason)) => return Err(reason),
+            // The reply follows later: after the last slice, or when a physical compaction has ended.
             Err(NoResponse::Deferred) => return Ok(()),
         };
+        // Every member applies the entry, but only the one that proposed it has a client.
         if self.local.is_own_proposal(id) {
             effects.push(ApplyEffect::Reply { id, result });
         }
@@ -536,6 +547,8 @@ impl Apply {
         let payload = payload.ok_or_else(|| NoResponse::fatal(&UNKNOWN_REQUEST))?;
         alarm::check_alarms(&self.state.cluster().alarms, &payload)?;
         let access = self.state.cluster().auth.permission_checker(principal);
+        // Permissions are checked at this point of the log, because they may have changed since the request was
+        // proposed.
         access.check_request(&payload, Some(&self.state.grants))?;
         let (id, needs_reply) = (info.id, self.local.is_own_proposal(info.id));
         let mut reply = ReplyBudget::new(needs_reply, self.slice_cost_max);
@@ -561,6 +574,10 @@ impl Apply {
             Payload::Put(request) => {
                 let (put, events) =
                     state.with_write_txn(|writer| put::check_and_apply_put(writer, &request));
+                assert!(
+                    put.is_ok() || events.is_none(),
+                    "a rejected put must not write"
+                );
                 effects.extend(events.map(ApplyEffect::Events));
                 Ok(ApplyResponse::Put(put?))
             }
@@ -569,6 +586,10 @@ impl Apply {
                     delete_range::apply_delete_range(writer, &request, &mut reply)
                 });
                 self.slice_cost_spent += reply.spent;
+                assert!(
+                    delete.is_ok() || events.is_none(),
+                    "a rejected delete must not write"
+                );
                 effects.extend(events.map(ApplyEffect::Events));
                 Ok(ApplyResponse::DeleteRange(delete?))
             }
@@ -583,6 +604,8 @@ impl Apply {
             Payload::Compaction(request) => {
                 let response = compaction::apply_compaction(state, &request, effects)?;
                 self.compactions.pending = true;
+                // The client of a physical compaction waits until the records are gone, and its request must not time
+                // out meanwhile.
                 if request.physical && needs_reply {
                     self.compactions
                         .defer_response(request.revision, id, response);

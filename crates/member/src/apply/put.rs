@@ -68,6 +68,7 @@ pub(super) fn apply_put(
     writer.put(&put.key, value, lease);
     Ok(PutResult {
         revision: writer.revision(),
+        // The previous pair may have been read only for its value or lease, and then does not belong in the response.
         previous: previous.filter(|_: &KvRecord| put.prev_kv),
     })
 }

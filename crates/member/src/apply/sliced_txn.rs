@@ -72,10 +72,13 @@ impl SlicedTxn {
     ) -> Result<Option<TxnResult>, RequestError> {
         self.cost_left = cost_max;
         while self.cost_left > 0 {
+            // Every step costs something, so that a long series of cheap ones also ends the slice.
             self.spend(1);
             if let Some(step) = self.unplanned.pop() {
                 self.plan(writer.view(), step)?;
                 if self.unplanned.is_empty() {
+                    // All comparisons are done and nothing is written yet, so this is the last moment at which the
+                    // request can be rejected.
                     self.validate(writer)?;
                 }
             } else if let Some(result) = self.execute_next_step(writer)? {
@@ -102,6 +105,8 @@ impl SlicedTxn {
             return Ok(());
         };
         let Some(succeeded) = self.compare_next_keys(view, &txn)? else {
+            // The comparisons are unfinished, so the transaction goes back on the stack. `comparing` remembers where
+            // they stand.
             self.unplanned
                 .push(TxnStep::Operation(Some(Request::RequestTxn(txn))));
             return Ok(());
@@ -137,6 +142,8 @@ impl SlicedTxn {
         }
         progress.rest = split.tail;
         if progress.rest.is_none() {
+            // Only now is it known that no part of the range had a key, in which case the rule for a missing key
+            // decides.
             if !std::mem::take(&mut progress.has_found_key) && !txn::compare_missing_key(compare) {
                 return Ok(Some(false));
             }

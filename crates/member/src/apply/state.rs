@@ -48,6 +48,7 @@ impl ReplicatedState {
             keys: self.store.view(),
             applied: self.applied,
             term: self.term,
+            restored: self.restored,
             cluster: Arc::clone(&self.cluster),
             leases: self.grants.size(),
         }
@@ -68,9 +69,16 @@ impl ReplicatedState {
         &mut self,
         write: impl FnOnce(&mut KvWriter<'_>) -> R,
     ) -> (R, Option<EventBatch>) {
+        let before = self.store.current_revision();
         let mut writer = KvWriter::new(self.store.begin(), &mut self.grants);
         let result = write(&mut writer);
-        (result, writer.finish())
+        let events = writer.finish();
+        let added = self.store.current_revision().wrapping_sub(before);
+        assert!(
+            matches!(added, 0 | 1),
+            "a write transaction must add at most one revision, not {added}"
+        );
+        (result, events)
     }
 
     /// Panics if an invariant is violated. Does a full scan.

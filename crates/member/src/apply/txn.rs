@@ -143,6 +143,7 @@ pub(super) fn execute_operation(
     reply: &mut ReplyBudget,
 ) -> Result<TxnOpResult, RequestError> {
     Ok(match request {
+        // No client waits for this member's result, and a range changes nothing.
         Request::RequestRange(_) if !reply.needs_reply => TxnOpResult::Range(None),
         Request::RequestRange(range) if reply.admit(writer.view(), range) => {
             TxnOpResult::Range(Some(RangeResult {
@@ -151,6 +152,8 @@ pub(super) fn execute_operation(
             }))
         }
         Request::RequestRange(range) => {
+            // The range is too large to read during apply. It keeps a view of this point of the transaction, and is
+            // read afterwards.
             TxnOpResult::PendingRange(Box::new(writer.txn().defer_range(range)))
         }
         Request::RequestPut(put) => TxnOpResult::Put(put::apply_put(writer, put)?),
@@ -172,6 +175,7 @@ pub(super) fn apply_txn(
 ) -> Result<TxnResult, NoResponse> {
     let plan = TxnPlan::new(writer.view(), txn).map_err(RequestError::from)?;
     plan.validate(writer.view(), writer.grants())?;
+    // Earlier operations have been written by now, and there is no rollback. Going on would leave half a transaction.
     let broken = |error| {
         NoResponse::fatal(&format_args!(
             "a transaction passed validation but failed while being applied: {error}"
@@ -226,6 +230,7 @@ pub(super) fn validate_operation(
         Request::RequestRange(range) => check_range_revision(view, range),
         Request::RequestPut(put) => {
             put::check_lease(grants, put)?;
+            // The key must exist when the put runs, so the writes before it in the same transaction count.
             if put::requires_existing_key(put) && !earlier.key_exists_after_writes(view, put) {
                 return Err(RequestError::KeyNotFound);
             }
@@ -300,6 +305,7 @@ pub(super) fn compare_existing_keys(
 }
 
 pub(super) fn compare_missing_key(compare: &Compare) -> bool {
+    // As in etcd, a missing key has no value to compare with, whereas its version, revisions and lease count as 0.
     compare.target != CompareTarget::Value as i32 && compare_metadata(compare, None)
 }
 

@@ -77,6 +77,7 @@ impl<'a> KvWriter<'a> {
                 return true;
             };
             let key = Bytes::copy_from_slice(key);
+            // The key is detached first, so that the next round of the loop finds another one.
             self.grants.move_key(&key, id, LeaseId(0));
             self.txn.delete_range(&Interval::single(key));
         }

@@ -230,6 +230,8 @@ impl<V: Vfs> StateJobExecutor<V> {
                 offset += chunk.len() as u64;
                 unsynced += chunk.len();
                 if unsynced >= UNSYNCED_BYTES_MAX {
+                    // Without a WAL to protect, the disk only has to keep busy, and the sync at the end makes the file
+                    // durable.
                     retry_while_short(observer, || match self.is_offline {
                         true => self.directory.start_writeback(id, offset - unsynced as u64),
                         false => self.directory.sync_segment(id),
@@ -239,6 +241,8 @@ impl<V: Vfs> StateJobExecutor<V> {
                 observer.on_bytes_written(chunk.len());
             }
             if bytes.is_empty() {
+                // The step has only skipped dead records. That takes time too, so the observer gets its chance to
+                // throttle.
                 observer.on_bytes_written(0);
             }
             if is_last {
@@ -246,6 +250,7 @@ impl<V: Vfs> StateJobExecutor<V> {
             }
         }
         let segment = retry_while_short(observer, || self.directory.sync_and_open_segment(id))?;
+        // A manifest may list the segment as soon as this job is reported, so its name must be durable too.
         retry_while_short(observer, || self.directory.sync_directory())?;
         Ok(StateJobDone::Written {
             id,

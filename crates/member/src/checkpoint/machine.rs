@@ -116,6 +116,8 @@ impl Checkpointer {
         let replay_bytes = self.log_bytes + entries * REPLAYED_ENTRY_BYTES;
         let is_due = (entries >= self.policy.entries_min && is_time)
             || replay_bytes >= self.policy.replay_bytes_max;
+        // Without a new entry, a checkpoint would repeat the index of the last one. A request stays pending until there
+        // is one.
         matches!(self.phase, CheckpointPhase::Idle) && entries > 0 && (is_due || self.is_requested)
     }
 
@@ -171,6 +173,7 @@ impl Checkpointer {
             return None;
         };
         let listed = sealed.segments.iter().map(|id| self.files.get(id).copied());
+        // One segment that is not durable yet postpones the whole manifest.
         let listed: Vec<ListedSegment> = listed.collect::<Option<_>>()?;
         let manifest = Manifest {
             index: sealed.index,
@@ -202,6 +205,7 @@ impl Checkpointer {
                 Some(record)
             }
             other => {
+                // A snapshot has reset this machine since the manifest's job began, so that job's result is of no use.
                 self.phase = other;
                 None
             }
@@ -228,6 +232,10 @@ impl Checkpointer {
                 ticket: Some(ticket),
                 segments,
             } if ticket <= up_to => {
+                assert!(
+                    index > self.last,
+                    "a durable checkpoint must be newer than the last one"
+                );
                 self.last = index;
                 tracing::debug!(
                     index = index.0,
@@ -258,11 +266,7 @@ impl Checkpointer {
             .collect()
     }
 
-    pub(crate) fn check_invariants(&self, applied: LogIndex) {
-        assert!(
-            self.last <= applied,
-            "checkpoint is ahead of the applied index"
-        );
+    pub(crate) fn check_invariants(&self) {
         if let CheckpointPhase::WritingManifest { segments, .. }
         | CheckpointPhase::WritingWalRecord { segments, .. } = &self.phase
         {

@@ -170,6 +170,7 @@ impl VerifiedCheckpoint {
     ) -> Result<OpenedCheckpoint, OpenError> {
         let adopted = self.adopted;
         if adopted {
+            // A crash came after the WAL recorded the snapshot, and before its manifest replaced the old one.
             directory.install_received_manifest()?;
         }
         let apply = self.into_state(&mut recovered, local);
@@ -192,6 +193,7 @@ impl VerifiedCheckpoint {
         };
         let (index, term) = (current.manifest.index.0, current.manifest.term.0);
         let apply = current.into_state(local);
+        // `check_wal_continues` has shown that the checkpoint's entry is in the log, so this is within the entries.
         let covered = index - recovered.snapshot.index();
         recovered.entries.drain(..covered as usize);
         recovered.entries.shrink_to_fit();
@@ -233,10 +235,13 @@ fn select_manifest<V: Vfs>(
 ) -> Result<(Option<Manifest>, bool), OpenError> {
     let start = LogIndex(recovered.snapshot.index());
     let own = directory.load_manifest()?;
+    // A manifest at or beyond the WAL's snapshot record is current, and a received snapshot beside it was never
+    // accepted.
     if own.as_ref().is_some_and(|manifest| manifest.index >= start) {
         return Ok((own, false));
     }
     let received = directory.load_received_manifest()?;
+    // The WAL begins after the member's own checkpoint, which is right only if it has recorded this very snapshot.
     match received.filter(|manifest| manifest.index == start && start.0 > 0) {
         Some(received) => Ok((Some(received), true)),
         None => Ok((own, false)),
@@ -315,6 +320,7 @@ pub(crate) fn check_wal_continues<V: Vfs>(
         None => recovered.snapshot.term(),
         Some(at) => (recovered.entries.get(at as usize)).map_or(0, raftpb::Entry::term),
     };
+    // Index and term together identify an entry, so the same index with another term belongs to another log.
     if logged != term.0 {
         return Err(OpenError::WalMismatch {
             directory,

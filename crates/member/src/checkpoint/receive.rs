@@ -112,6 +112,7 @@ pub fn import_snapshot<V: Vfs, S: ReadAt>(
     let directory = executor.directory();
     let result = OfflineState::import(directory.clone(), (&reader, imported), local, options);
     let result = result.map_err(ReceiveError::from);
+    // After a fatal error the disk's contents are unknown, and the next start removes the leftovers.
     if matches!(&result, Err(error) if !error.is_fatal_disk_error()) {
         directory.remove_segments(snapshot_segment_ids(index))?;
     }
@@ -150,6 +151,7 @@ pub fn persist_snapshot<V: Vfs>(
     state: &mut Apply,
 ) -> Result<bool, ReceiveError> {
     let own = executor.directory().load_manifest()?;
+    // The member may have caught up by the log, and written a checkpoint, while the snapshot was on its way.
     if own.is_some_and(|it| it.index >= state.applied_index()) {
         for file in state.segment_files() {
             executor.directory().remove_segment(file.id)?;

@@ -66,6 +66,7 @@ impl Membership {
     pub fn check_change(&self, change: &MembershipChange) -> Result<(), RequestError> {
         let id = change.member_id();
         if self.is_removed(id) {
+            // Peers refuse a removed ID for good, so a member with it could never take part again.
             return Err(RequestError::MemberNotFound);
         }
         let present = self.members.get(&id);
@@ -145,11 +146,13 @@ impl Membership {
                 member.client_urls = client_urls;
                 true
             }
+            // A member may have been removed while its request was on its way, which is no error.
             None => self.is_removed(id),
         }
     }
 
     fn check_peer_urls_unused(&self, member: &ClusterMember) -> Result<(), RequestError> {
+        // An update may keep the member's own URLs.
         let others = self.members().filter(|other| other.id() != member.id());
         let taken: BTreeSet<&String> = others.flat_map(|other| &other.peer_urls).collect();
         if member.peer_urls.iter().any(|url| taken.contains(url)) {

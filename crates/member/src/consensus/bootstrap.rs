@@ -94,11 +94,13 @@ pub(super) fn validate_and_convert_log(
     hard_state: raftpb::HardState,
 ) -> Result<(Vec<Entry>, eraftpb::HardState), RaftRestoreError> {
     if hard_state.term() == 0 {
+        // The first write of every member has a term of at least 1, so that write never became durable.
         return Err(RaftRestoreError::BootstrapUnfinished);
     }
     convert::check_entry_order(trimmed.0, trimmed.1, &entries)?;
     let last = trimmed.0 + entries.len() as u64;
     let commit = hard_state.commit();
+    // raft-rs would panic on such a commit index, and a damaged WAL must give an error instead.
     if commit < trimmed.0 || commit > last {
         return Err(RaftRestoreError::Commit {
             commit,

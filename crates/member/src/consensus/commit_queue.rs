@@ -62,6 +62,8 @@ impl CommitQueue {
             let next = waiting.front().map(|it| LogIndex(it.index()));
             next.is_some_and(|next| held.is_none_or(|held| next < held))
         };
+        // The credit is checked before a batch is formed, so an entry that is larger than the whole credit is still
+        // delivered.
         if self.unconfirmed_bytes >= self.credit_bytes || !has_next(&self.waiting) {
             return None;
         }

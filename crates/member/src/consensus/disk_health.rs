@@ -162,6 +162,8 @@ impl DiskHealth {
         if is_leader {
             self.sample_latency(log, is_writing);
         } else {
+            // Only a leader hands over for being slow, and what it measured in an earlier term must not count in the
+            // next.
             (self.window, self.is_slow) = (LatencyWindow::default(), false);
         }
         let (index, ticks) = self.uncommitted;
@@ -179,6 +181,7 @@ impl DiskHealth {
             Some(index) => {
                 write.ticks_since_witness_committed += u64::from(committed >= index);
             }
+            // The witness is appended only well into the stall, so its commit proves that the other disks still work.
             None if write.behind_ticks > self.timeout_ticks / 2 => {
                 write.witness_index = Some(log.last.0.max(committed) + 1);
                 return Some(DiskAction::AppendWitness);
@@ -186,6 +189,7 @@ impl DiskHealth {
             None => {}
         }
         let hangs = write.ticks >= self.timeout_ticks && write.is_bypassed();
+        // A slow disk alone does no harm. It matters only while committed entries wait for it.
         if is_leader && (hangs || self.is_slow && is_behind) && self.may_hand_over(now) {
             (self.handed_over_at, self.was_slow) = (Some(now), !hangs);
             return Some(DiskAction::HandOver);
@@ -205,6 +209,8 @@ impl DiskHealth {
     }
 
     fn may_hand_over(&self, now: u64) -> bool {
+        // A bypassed leader serves nobody, so it tries again soon. In any other state, a handover may cost more than it
+        // gains.
         let elections = match self.condition() {
             DiskCondition::Bypassed => HANDOVER_RETRY_ELECTIONS,
             _ => HANDOVER_PAUSE_ELECTIONS,

@@ -86,8 +86,8 @@ pub struct Consensus {
     announced_replicas: BTreeSet<MemberId>,
     /// The last term in which this member, as the leader, confirmed a read replica.
     term_with_replicas: Option<Term>,
-    gates: PendingAppends,
-    flow: CommitQueue,
+    pending_appends: PendingAppends,
+    commit_queue: CommitQueue,
     changes: CommittedChanges,
     /// The last committed index queued for apply.
     delivered: LogIndex,
@@ -167,6 +167,7 @@ impl Consensus {
         let (converted, state) =
             bootstrap::validate_and_convert_log((0, 0), entries.clone(), hard_state)?;
         let mut consensus = Self::from_log(config, (0, 0), converted, state, conf_state)?;
+        // The founding entries are committed from the start, but they are new, so there is nothing to replay.
         consensus.replay_end = LogIndex(0);
         consensus.append_before_start(hard_state, entries);
         Ok(consensus)
@@ -225,6 +226,7 @@ impl Consensus {
         hard_state.commit = Some(last);
         entries.extend(changes.iter().cloned());
         let mut consensus = Self::restore(config, snapshot, hard_state, entries)?;
+        // The operator has declared this log to be the cluster's, so no peer has to vouch for it.
         consensus.first_start = None;
         consensus.append_before_start(hard_state, changes);
         Ok(consensus)
@@ -232,7 +234,7 @@ impl Consensus {
 
     /// Writes entries to the WAL that must be durable before anything else happens.
     fn append_before_start(&mut self, hard_state: raftpb::HardState, entries: Vec<raftpb::Entry>) {
-        let ticket = self.gates.next_ticket();
+        let ticket = self.pending_appends.next_ticket();
         self.bootstrap_ticket = Some(ticket);
         self.outputs.push_back(ConsensusOutput::Append(WalAppend {
             ticket,
@@ -252,6 +254,7 @@ impl Consensus {
         let settings = raft::Config {
             id: config.member.0,
             election_tick: config.election_ticks,
+            // raft-rs refuses a longer timeout than this, and `ticks_until_campaign` adds the delay of an arbiter.
             max_election_tick: (2 + ARBITER_DELAY_TIMEOUTS) * config.election_ticks,
             heartbeat_tick: config.heartbeat_ticks,
             applied: trimmed.0,
@@ -260,8 +263,9 @@ impl Consensus {
             check_quorum: true,
             pre_vote: config.pre_vote,
             read_only_option: raft::ReadOnlyOption::Safe,
-            // It builds invalid messages; see `append_merging`.
+            // The batching of raft-rs builds invalid messages; see `append_merging`.
             batch_append: false,
+            // raft-rs refuses a limit that is lower than the size of one message.
             max_uncommitted_size: config.unapplied_bytes_max.max(config.message_bytes_max),
             max_committed_size_per_ready: config.apply_credit_bytes / READIES_PER_CREDIT,
             ..Default::default()
@@ -297,8 +301,8 @@ impl Consensus {
             now: 0,
             queued: VecDeque::new(),
             queued_bytes: 0,
-            gates: PendingAppends::default(),
-            flow: CommitQueue::new(commit, credit),
+            pending_appends: PendingAppends::default(),
+            commit_queue: CommitQueue::new(commit, credit),
             changes: CommittedChanges::default(),
             delivered: LogIndex(trimmed.0),
             installing: VecDeque::new(),
@@ -352,6 +356,7 @@ impl Consensus {
     /// Peers restored from a snapshot while this member was down have a different history, possibly with the
     /// same terms and indexes. Raft would splice the two together.
     pub fn require_history_check(&mut self) -> bool {
+        // A founder is covered by the rules of `first_start`, and a joining member has no entries to compare.
         let is_old = self.first_start.is_none() && self.node.raft.raft_log.last_index() > 0;
         let is_needed = is_old && self.bootstrap_ticket.is_none();
         self.verified_peers = is_needed.then(BTreeSet::new);
@@ -397,6 +402,8 @@ impl Consensus {
                 self.on_conf_change_applied(index, &change);
             }
             ConsensusInput::Message(message) => {
+                // Raft consumes the message, and only afterwards is it clear whether the log has accepted the sender's
+                // entries.
                 let origin = self.note_origin(&message);
                 if self.screen_by_history(&message) {
                     self.on_peer_message(*message);
@@ -430,6 +437,7 @@ impl Consensus {
             ConsensusInput::History(history) => self.on_history_check(history),
         }
         self.hold_removal_of_leader();
+        // Any input may have made entries durable, or made raft-rs draw a new election timeout.
         self.end_first_start_if_new_term_is_durable();
         self.set_seeded_election_timeout();
     }
@@ -438,12 +446,14 @@ impl Consensus {
     pub fn poll(&mut self) {
         self.polled = true;
         if self.bootstrap_ticket.is_some() || self.halted {
+            // A message or a commit must not leave before the first entries are durable, and none leaves after a halt.
             return;
         }
         self.finish_startup_once_replayed();
         self.end_first_start_if_new_term_is_durable();
         self.resume_deferred_handover();
         self.report_leadership_change();
+        // Each `Ready` can allow more work: a new leader releases the queued proposals, and a first commit the reads.
         loop {
             self.pace_followers();
             self.serve_early_read_requests();
@@ -454,7 +464,7 @@ impl Consensus {
                 break;
             }
             let progress = self.process_ready();
-            if !progress && self.flow.has_apply_backlog() {
+            if !progress && self.commit_queue.has_apply_backlog() {
                 // Only committed entries remain, and apply is backlogged.
                 break;
             }
@@ -462,8 +472,9 @@ impl Consensus {
         self.send_refusals();
         self.read_wal_for_followers();
         self.update_history();
+        // This comes after the loop, so that the entries that the record's commit index covers precede it in the WAL.
         self.append_checkpoint_record();
-        while let Some(batch) = self.flow.next_batch(self.first_held_change()) {
+        while let Some(batch) = self.commit_queue.next_batch(self.first_held_change()) {
             self.outputs.push_back(ConsensusOutput::Commit(batch));
         }
     }
@@ -492,6 +503,7 @@ impl Consensus {
             _ => return Some(output),
         };
         assert_eq!(error, None, "a raft message to a peer must be valid");
+        // Raft leaves the field `vote` unused in messages, so it carries the stamp. An empty stamp is left out.
         message.vote = Some(self.history_stamp().into()).filter(|bits| *bits != 0);
         Some(output)
     }
@@ -584,7 +596,7 @@ impl Consensus {
         self.assert_log_trimming_is_valid();
         self.assert_election_timeout_is_seeded();
         assert!(
-            self.gates.tickets_are_ordered(),
+            self.pending_appends.tickets_are_ordered(),
             "pending WAL appends are not in the order in which they were issued"
         );
         assert!(
@@ -597,7 +609,7 @@ impl Consensus {
         );
     }
 
-    fn assert_index_order(&self) {
+    pub(crate) fn assert_index_order(&self) {
         let log = &self.node.raft.raft_log;
         assert!(
             log.applied <= self.delivered.0,
@@ -697,6 +709,7 @@ impl Consensus {
         if log.applied < self.node.store().trimmed_index() {
             return false;
         }
+        // The peers may have another history until the logs are compared. A sole voter has nobody to compare with.
         if self.verified_peers.is_some() && !self.is_only_voter() {
             return false;
         }

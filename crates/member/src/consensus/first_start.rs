@@ -180,6 +180,7 @@ impl FirstStartGuard {
             return MessageVerdict::Accept;
         }
         if message.index == 0 && self.is_restored {
+            // Only a leader that founded its cluster with an empty store still has the first entry.
             return MessageVerdict::Stop(DataDirMismatch::Restored);
         }
         // A leader that has committed only the founding entries has no snapshot to send. The founders have compared

@@ -160,6 +160,8 @@ impl LeaderPreference {
         self.followers.retain(|id, _| is_member(id));
         self.link_failures
             .retain(|(from, to), _| is_member(from) && (is_member(to) || Some(*to) == self.leader));
+        // A follower has kept up if it has all that was committed a round ago. Under load, it always lacks the newest
+        // commit.
         let earlier = std::mem::replace(&mut self.committed, committed);
         for peer in members {
             // Also at this leader's own priority, because it is the best successor at a shutdown.
@@ -204,6 +206,7 @@ impl LeaderPreference {
         let missing = Vec::from_iter(needed.filter(|it| *it != id && !reached.contains(it)));
         for &other in &missing {
             if Some(other) != self.leader && !self.has_just_answered(other) {
+                // A member that does not answer the leader either is down, so the link to it is not at fault.
                 continue;
             }
             let failures = self.link_failures.entry((id, other)).or_default();

@@ -105,6 +105,10 @@ impl MemoryLog {
             self.trimmed_index,
             self.last_entry_index()
         );
+        assert!(
+            first.index > self.applied,
+            "an append to the raft log must not replace an applied entry"
+        );
         let kept = self.count_entries_up_to(first.index - 1);
         self.entries.truncate(kept);
         self.offsets.truncate(kept + 1);
@@ -124,6 +128,8 @@ impl MemoryLog {
         for entry in self.entries.drain(..count) {
             self.archive.push(entry.term, entry_bytes(&entry));
         }
+        // Unless a follower needs them from the WAL, the entries are forgotten as soon as they have entered the
+        // archive.
         self.archive.release(self.held_after.unwrap_or(index));
         // Shrink the entry buffer after a backlog, but not on normal fluctuations.
         let kept = self.entries.len().max(RETAINED_CAPACITY);
@@ -135,6 +141,7 @@ impl MemoryLog {
 
     /// Drops the oldest applied entries until the remaining ones fit in `bytes_max`.
     pub(super) fn trim_to_bytes(&mut self, bytes_max: u64) {
+        // Unapplied entries do not count and are never dropped, because apply has yet to get them from here.
         let start = self.offset_after(self.applied).saturating_sub(bytes_max);
         if self.offsets[0] < start {
             let count = self.offsets.partition_point(|&it| it < start);
@@ -264,6 +271,7 @@ impl raft::Storage for MemoryLog {
         context: GetEntriesContext,
     ) -> raft::Result<Vec<Entry>> {
         let budget = max_size.into().unwrap_or(u64::MAX);
+        // Only a caller that can try again later, which is the sending of appends, can wait for archived entries.
         if low <= self.archive.floor() || (low <= self.trimmed_index && !context.can_async()) {
             return Err(StorageError::Compacted.into());
         }
@@ -301,6 +309,7 @@ impl raft::Storage for MemoryLog {
     /// Returns only the snapshot's metadata; the core attaches the state.
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         let term = self.term(self.applied).unwrap_or(0);
+        // No snapshot can be described before an entry is applied. raft-rs asks again later.
         if self.applied < request_index || term == 0 {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }

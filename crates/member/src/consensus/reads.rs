@@ -89,6 +89,8 @@ impl PendingReads {
     /// voted after `term`.
     pub(super) fn start_read_index_round(&mut self, now: u64, term: Term) -> Option<ReadContext> {
         if self.round.is_some() || self.waiting.is_empty() {
+            // A read that arrived after a round began cannot join it: the round's index may be older than a write that
+            // the client has seen.
             return None;
         }
         self.counter += 1;
@@ -164,6 +166,7 @@ impl PendingReads {
     }
 
     fn take_oldest(&mut self, count: usize) -> Vec<ReadToken> {
+        // Each round counts its reads from the front of the queue, so all counts shrink with it.
         for round in self.round.iter_mut().chain(&mut self.overdue) {
             round.read_count = round.read_count.saturating_sub(count);
         }

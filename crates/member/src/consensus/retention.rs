@@ -52,6 +52,7 @@ impl FollowerPosition {
         if is_receiving {
             self.responded_at = Some(now);
         }
+        // A follower that has every applied entry cannot advance in an idle cluster, which must not count as a stall.
         if is_receiving || index > self.index || index >= applied {
             self.index = self.index.max(index);
             self.advanced_at = now;
@@ -103,6 +104,8 @@ impl LogRetention {
     pub(super) fn needed_after(&self, now: u64, trimmed: u64, config: &RaftConfig) -> Option<u64> {
         let election = config.election_ticks as u64;
         let is_awaited = |follower: &&FollowerPosition| {
+            // Its next entry has already left the memory, so keeping later ones there would not serve it. The index 0
+            // means unknown.
             let needs_snapshot = (1..trimmed).contains(&follower.index);
             follower.is_present(now, config)
                 && !needs_snapshot
@@ -136,6 +139,7 @@ impl LogRetention {
             let may_return = config.keeps_log_for_absent
                 && waited < WAL_WAIT_ELECTIONS
                 && backlog_bytes <= state_bytes.max(ABSENT_BYTES_MIN);
+            // A follower whose next entry has left the archive gets a snapshot anyway.
             (is_advancing || may_return) && !(1..archive.floor()).contains(&follower.index)
         };
         self.followers

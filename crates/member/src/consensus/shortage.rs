@@ -274,15 +274,18 @@ impl ShortageRule {
         let (now, is_leader) = (self.now, self.log.is_leader);
         let is_awaited = self.track_waiting_entry();
         match self.phase {
+            // No quorum needs a learner, so it steps aside without a trial.
             _ if !self.log.is_voter && !is_leader => self.step_aside(resource),
             // Its acknowledgement would come too late for any entry that waits.
             Phase::Aside(_) if self.is_behind() && !is_leader => {}
+            // Too few voters have room to commit without this member, so a trial could only fail.
             _ if self.is_quorum_short() => self.hold_writes(GRACE_TICKS),
             // Memory can run out within the grace, and writes that are held for it wait instead of failing.
             Phase::Fit if resource == Resource::Memory => self.hold_writes(GRACE_TICKS),
             Phase::Fit => self.serve(GRACE_TICKS),
             Phase::Serving { trial_at } if now < trial_at => {}
             Phase::HandingOver { until } if is_leader && now < until => {}
+            // The handover has not happened in time, so the cluster still depends on this member.
             Phase::HandingOver { .. } if is_leader => self.fail_trial(),
             // Its own copy counts towards each commit, so a leader's log proves nothing.
             _ if is_leader => {
@@ -294,7 +297,9 @@ impl ShortageRule {
                 let (mark, witness_at) = (self.log.last, now);
                 (self.phase, self.waiting) = (Phase::Trial { mark, witness_at }, None);
             }
+            // This member has acknowledged nothing beyond the mark, so the others have committed without it.
             Phase::Trial { mark, .. } if self.log.committed > mark => self.step_aside(resource),
+            // An entry has waited for an election timeout, so the others cannot commit without this member.
             Phase::Trial { .. } if is_awaited => self.fail_trial(),
             // One stall of the others is no reason to refuse writes, so a trial comes first.
             Phase::Aside(_) if is_awaited => self.serve(GRACE_TICKS),
@@ -402,6 +407,7 @@ impl ShortageRule {
         let is_short = |it: ShortageNotice| it.stance != Stance::Near || counts_near(it.resource);
         let has_room = |id: &&MemberId| !self.notice_of(**id).is_some_and(is_short);
         let others = &self.log.other_voters;
+        // The voters are the others and this member, so a quorum is more than half of `others.len() + 1`.
         2 * others.iter().filter(has_room).count() <= others.len() + 1
     }
 
@@ -474,6 +480,8 @@ impl ShortageRule {
         let is_outage = self
             .in_doubt_since
             .is_some_and(|at| self.now >= at + outage);
+        // Only a member that has left the log wants a snapshot. Unless the cluster depends on its return, it waits for
+        // a store that has shrunk, because one of the same size would leave it just as full.
         match self.has_left_log() {
             false => 0,
             true if is_outage || self.is_quorum_short() => capacity,

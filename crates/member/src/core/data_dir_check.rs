@@ -62,6 +62,8 @@ impl Core {
     /// Whether a snapshot that would replace this member's data shows another history, although the IDs do not.
     pub(super) fn is_from_other_history(&self, message: &raftpb::Message, state: &Apply) -> bool {
         let theirs = message.vote().into();
+        // Different IDs are refused by consensus. A first start has no data to lose, and a snapshot of an old term or
+        // index is not installed anyway.
         self.history().compare(theirs) == Relation::Unknown
             && !self.is_first_start()
             && message.term() >= self.status().leadership.term.0

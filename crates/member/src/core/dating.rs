@@ -12,6 +12,7 @@ impl Core {
     /// Sets the time since 1970, which only dates revisions. Call it after the inputs and before the steps.
     pub fn set_wall_clock(&mut self, now: Moment, wall: Duration) {
         if self.times.set_clock(now, wall) {
+            // The clock has jumped, so a floor that was read from it before is worthless.
             self.election_floor = None;
             self.date_applied_entries();
         }

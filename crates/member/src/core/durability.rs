@@ -58,6 +58,11 @@ impl Core {
             self.on_state_job_done(done);
         }
         if self.checkpoint_is_due(now) {
+            // A start replays the WAL from the manifest's entry, and refuses a manifest whose entry the WAL lacks.
+            assert!(
+                self.apply.applied_index() <= self.status().persisted,
+                "a checkpoint must not cover an entry that is not durable in the WAL"
+            );
             let sealed = checkpoint::capture_checkpoint(&mut self.apply);
             self.checkpoints.start_checkpoint(sealed, now);
         }
@@ -95,6 +100,7 @@ impl Core {
             }
             StateJobDone::History { is_saved } => self.is_history_unsaved = !is_saved,
             StateJobDone::Manifest(index) => {
+                // The manifest has found space, so the history that found none may fit now.
                 if std::mem::take(&mut self.is_history_unsaved) {
                     self.consensus.save_history_again();
                 }
@@ -120,6 +126,7 @@ impl Core {
 
     pub(super) fn schedule_segment_merge(&mut self) {
         self.submit_store_jobs();
+        // On a tight disk, the copy that a merge makes must fit into the free space.
         let has_started = match self.tight_merge_bytes {
             _ if self.replay_progress().is_some() => false,
             Some(bytes) => self.apply.store_mut().try_start_merge_on_tight_disk(bytes),
@@ -155,6 +162,7 @@ impl Core {
         let sizes = self.apply.store_mut().borrow_view().sizes();
         self.consensus.set_state_bytes(sizes.in_use_bytes);
         self.apply.store_mut().on_checkpoint_durable(&segments);
+        // The hashes only save time, so they must not take space on a disk that is nearly full.
         if self.tight_merge_bytes.is_none()
             && let Some(hashes) = self.apply.store_mut().take_hashes_to_save(&segments)
         {
@@ -171,6 +179,8 @@ impl Core {
         let mut old = self
             .checkpoints
             .on_snapshot_installed(index, self.apply.segment_files());
+        // A segment that is still being written cannot be removed yet. `on_state_job_done` removes it when its job has
+        // ended.
         self.orphans.append(&mut self.writing);
         old.retain(|id| !self.orphans.contains(id));
         self.log.release_entries_through(index);
@@ -179,9 +189,12 @@ impl Core {
         if !old.is_empty() {
             self.submit_state_job(StateJob::Store(StoreJob::Remove(old)));
         }
+        // The snapshot has brought its own store, which has the default thresholds.
         self.set_flush_threshold_bytes(self.segment_bytes);
         self.set_flush_threshold_records(self.segment_records);
         self.route_wal_outputs();
+        // Once this read is applied, the proposals that the snapshot has swallowed can be failed; see the module
+        // documentation of `core`.
         let token = ReadToken(INSTALLED_TOKENS | index.0);
         self.queues
             .consensus

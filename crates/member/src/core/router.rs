@@ -53,6 +53,8 @@ impl Core {
             ConsensusOutput::Shortage(notice) => CoreOutput::Shortage(notice),
             ConsensusOutput::Install(index) => return self.queue_snapshot_for_install(index),
             ConsensusOutput::SnapshotRefused(index) => {
+                // Each received snapshot gets exactly one outcome, and this one may have had it when a newer one was
+                // installed.
                 if self.received.remove(&index).is_some() {
                     self.emit_received_snapshot_outcome(index, false);
                 }
@@ -62,6 +64,10 @@ impl Core {
                 return self.attach_state_and_send_snapshot(number, message);
             }
             ConsensusOutput::Commit(entries) => {
+                assert!(
+                    !entries.is_empty(),
+                    "consensus must not deliver an empty batch"
+                );
                 self.checkpoints.count_entry_bytes(&entries);
                 return queues.apply.push_back(ApplyInput::Committed(entries));
             }
@@ -71,6 +77,7 @@ impl Core {
                 let read = ApplyInput::ReadAt { tokens, index };
                 return self.queues.apply.push_back(read);
             }
+            // No client waits for the member's own proposals, and their originators retry.
             ConsensusOutput::Refused {
                 id: RequestId(0), ..
             } => return,
@@ -104,6 +111,8 @@ impl Core {
     }
 
     fn route_leadership_change(&mut self, leadership: Leadership) {
+        // Leases expire only once this leader has applied an entry of its own term, which settles all revokes of its
+        // predecessors.
         if self.expires_leases != leadership.settled {
             self.expires_leases = leadership.settled;
             self.queues.lease.push_back(match leadership.settled {
@@ -147,6 +156,7 @@ impl Core {
                 return self.queues.consensus.push_back(input);
             }
             ApplyEffect::Applied(index) => {
+                // Only the highest index matters, so these reports take a single slot and cannot pile up.
                 self.queues.applied = self.queues.applied.max(Some(index));
                 return self.release_ttl_requests(index);
             }

@@ -17,6 +17,8 @@ impl Core {
             .update_footprint(|| self.apply.read_view().footprint());
         while let Some(input) = self.queues.consensus.pop_front() {
             match input {
+                // A member that has stepped aside sends its clients to the others. Its own reads, for leases and
+                // snapshots, go on.
                 consensus::ConsensusInput::Read(token)
                     if token.0 < CONFIRM_TOKENS && self.consensus.trouble().is_some() =>
                 {
@@ -45,6 +47,7 @@ impl Core {
         while let Some(output) = self.consensus.take_output() {
             self.route_consensus_output(output);
         }
+        // Consensus learns which entries the WAL can still provide, and the WAL which ones a follower still needs.
         self.consensus.set_wal_start(self.log.first_index());
         let needed = self.consensus.wal_needed_after();
         self.log.hold_entries_after(needed);
@@ -56,6 +59,7 @@ impl Core {
             return;
         };
         match self.lease.unrenewed_since_election(due.awaited_ttl) {
+            // The move is offered again in every round, and the wait is logged only in the first.
             Some(lease) if due.is_new => tracing::info!(
                 to = %due.to,
                 lease = format!("{:016x}", lease.0),
@@ -99,6 +103,7 @@ impl Core {
 
     pub(super) fn step_apply(&mut self) {
         if let Some(input) = self.queues.apply.pop_front() {
+            // A batch never mixes replayed and new entries, so one answer holds for the whole step.
             let replayed = self.replay_progress().is_some();
             let installs = matches!(input, apply::ApplyInput::InstallSnapshot(_));
             let entries = match &input {
@@ -107,6 +112,7 @@ impl Core {
             };
             self.apply.input(input);
             if self.apply.has_next_slice() {
+                // The rest of the batch goes before all other inputs, which assume that it has been applied.
                 self.queues.apply.push_front(apply::ApplyInput::NextSlice);
             }
             if installs {
@@ -127,6 +133,7 @@ impl Core {
             .input(apply::ApplyInput::CompactStep { records_max });
         self.route_apply_effects(false, 0);
         if !self.apply.compaction_pending() {
+            // Only now is it known which records of the segments are dead.
             self.schedule_segment_merge();
         }
     }
@@ -177,6 +184,7 @@ impl Core {
         index: LogIndex,
     ) {
         let applied = self.apply.applied_index();
+        // If apply can answer at once, the ordinary confirmation comes as soon, and the log need not be searched.
         let must_wait =
             index > applied || !self.queues.apply.is_empty() || self.apply.is_backlogged();
         let is_check = |token: &&ReadToken| (CONFIRM_TOKENS..INSTALLED_TOKENS).contains(&token.0);

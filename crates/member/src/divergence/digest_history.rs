@@ -88,6 +88,7 @@ impl DigestHistory {
             self.base.0 += 1;
             self.base_total = oldest;
         }
+        // Running totals give the sum of any span by one subtraction, which also holds when they wrap around.
         self.totals.push_back(EntryChecksums {
             log: before.log.wrapping_add(entry.log),
             state: before.state.wrapping_add(entry.state),

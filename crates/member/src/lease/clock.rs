@@ -18,7 +18,9 @@ impl LeaseClock {
     /// Returns the lease time at `real`. The clock stops at `limit`, and later continues from there.
     pub(super) fn advance(&mut self, real: Moment, limit: Moment) -> Moment {
         let unlimited = Moment(real.0.saturating_sub(self.excluded));
+        // The time beyond the limit is excluded for good, so that the clock does not jump when the limit is lifted.
         self.exclude(unlimited.since(limit));
+        // `exclude` may have moved the result back, and a lease that has expired must stay expired.
         self.now = self.now.max(unlimited.min(limit));
         self.now
     }

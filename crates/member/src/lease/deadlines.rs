@@ -136,6 +136,7 @@ impl LeaseDeadlines {
     /// Feeds one input to the lease expiry state machine.
     pub fn input(&mut self, now: Moment, input: LeaseInput) {
         if let LeaseInput::Blocked(period) = input {
+            // No keep-alive could be taken in that period, so it must not count against any lease.
             self.clock.exclude(period);
         }
         let now = self.clock.advance(now, self.clock_limit());
@@ -175,6 +176,7 @@ impl LeaseDeadlines {
         if !self.is_primary {
             return None;
         }
+        // Checks are at least one interval apart, so that leases that end close together are revoked together.
         let check = self.expiries.first().map(|(end, _)| match self.last_check {
             Some(last) => (last + CHECK_INTERVAL).max(*end),
             None => *end,
@@ -287,6 +289,7 @@ impl LeaseDeadlines {
     fn on_granted(&mut self, now: Moment, id: LeaseId, ttl_seconds: i64) {
         self.counts.granted += 1;
         let ttl = self.ttl_with_minimum(ttl_seconds);
+        // Only the leader receives keep-alives, so no other member can know when a lease ends.
         let end = if self.is_primary { now + ttl } else { NEVER };
         let old = self.leases.insert(id, LeaseTimer::new(ttl_seconds, 0, end));
         assert!(
@@ -304,13 +307,18 @@ impl LeaseDeadlines {
             return;
         };
         self.counts.revoked += 1;
+        // A lease is in exactly one of the three queues. The list of expired ones is tried last, because it has to be
+        // searched.
         if !self.expiries.remove(&(lease.expiry, id)) && self.in_flight.remove(&id).is_none() {
             self.expired.retain(|picked| *picked != id);
         }
         self.clearing.remove(&id);
         self.checkpoint_schedule
             .remove(&(lease.checkpoint().next_due, id));
+        // These keep-alives came after the expiry, or waited for a checkpoint to be cleared. The TTL 0 tells them that
+        // the lease is gone.
         self.respond_to_waiting_keep_alives(id, 0);
+        // The revoke may have freed a slot for the next expired lease.
         self.propose_revokes(now);
     }
 
@@ -324,10 +332,13 @@ impl LeaseDeadlines {
                 lease.checkpoint().clears_in_flight.saturating_sub(1);
             lease.checkpoint_mut().is_proposed = false;
         }
+        // Only the clearing of a checkpoint that this leader has proposed has keep-alives waiting for it.
         if remaining_seconds > 0 || lease.checkpoint_mut().clear_proposed_at.take().is_none() {
             return;
         }
         self.clearing.remove(&id);
+        // The lease may have expired while the entry was on its way. Its keep-alives then go on waiting, for the
+        // revoke.
         if lease.expiry > now {
             self.renew(now, id);
         }
@@ -356,11 +367,15 @@ impl LeaseDeadlines {
                     0 => self.ttl_with_minimum(lease.ttl_seconds),
                     remaining => seconds_to_duration(remaining),
                 };
+                // The holder may have renewed just before the old leader failed, and needs an election timeout to find
+                // the new one.
                 (now + remaining + self.election_timeout, *id)
             })
             .collect();
         expiries.sort_unstable();
         self.restarted_by = now + self.election_timeout;
+        // The election has restarted all leases at the same moment. Those of dead clients would all expire at once, so
+        // some are extended.
         if expiries.len() >= SPREAD_LEASES_MIN {
             let spread = Duration::from_secs((expiries.len() / SPREAD_PER_SECOND_MAX) as u64);
             self.restarted_by = self.restarted_by + spread;
@@ -471,12 +486,17 @@ impl LeaseDeadlines {
             return;
         };
         self.waiting.insert((id, token));
+        // The lease's revoke may already be in the log, so it must not be renewed. `on_revoked` answers the keep-alive.
         if lease.expiry <= now {
             return;
         }
         if lease.checkpoint().remaining_seconds == 0 && !lease.checkpoint().is_proposed {
+            // The TTL counts from the arrival, because the leadership is confirmed only for a moment that is no
+            // earlier.
             self.renew(arrived, id);
         } else if lease.checkpoint().clear_proposed_at.is_none() {
+            // With the checkpoint in place, the next leader would end the lease early. `on_checkpointed` renews it once
+            // that is cleared.
             lease.checkpoint_mut().clear_proposed_at = Some(now);
             lease.checkpoint_mut().clears_in_flight += 1;
             self.clearing.insert(id);
@@ -513,6 +533,7 @@ impl LeaseDeadlines {
         {
             self.collect_expired_leases(now);
         }
+        // A proposal of the leader is dropped without notice under overload, so it is repeated until it is applied.
         let is_late = |proposed: &Moment| now >= *proposed + REVOKE_RETRY;
         for (id, proposed) in self
             .in_flight
@@ -574,6 +595,7 @@ impl LeaseDeadlines {
             lease.checkpoint_mut().next_due = NEVER;
             let left = lease.expiry.since(now);
             if left.is_zero() {
+                // The lease has expired, and a remaining TTL of 0 would be read as no checkpoint.
                 continue;
             }
             if left > interval {
@@ -583,6 +605,7 @@ impl LeaseDeadlines {
             }
             // Round up, so that the next leader does not expire the lease early.
             let remaining_ttl = i64::try_from(left.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX);
+            // A checkpoint that followed a pending clear would come back into force after the renewal.
             if lease.checkpoint().clears_in_flight == 0 && remaining_ttl < lease.ttl_seconds {
                 lease.checkpoint_mut().is_proposed = true;
                 checkpoints.push((id, remaining_ttl));
@@ -613,6 +636,12 @@ impl LeaseDeadlines {
             let Some(id) = self.expired.pop_front() else {
                 break;
             };
+            // A revoke deletes the holder's keys, and nothing after this point checks the deadline again.
+            let has_expired = self.leases[&id].expiry <= now;
+            assert!(
+                self.is_primary && has_expired,
+                "only the leader may revoke a lease, and only after its deadline"
+            );
             self.in_flight.insert(id, now);
             self.counts.expired += 1;
             self.outputs.push_back(LeaseOutput::Revoke(id));
@@ -625,6 +654,7 @@ impl LeaseDeadlines {
             return;
         };
         let (old, ttl_seconds) = (lease.expiry, lease.ttl_seconds);
+        // A renewal never shortens a lease. Its deadline may be later already, because a new leader has extended it.
         let end = old.max(from + self.ttl_with_minimum(ttl_seconds));
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.expiry = end;

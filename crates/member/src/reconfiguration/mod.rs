@@ -72,6 +72,7 @@ impl ChangeRules<'_> {
             warn!("rejecting member add request; not enough healthy members");
             return Err(RequestError::MemberNotEnoughStarted);
         }
+        // A single member has no peers to be connected to, and must be able to grow.
         if self.count_healthy_voters() < needed && voters > 1 {
             warn!(
                 "rejecting member add request; local member has not been connected to all peers, reconfigure breaks active quorum"
@@ -87,6 +88,7 @@ impl ChangeRules<'_> {
     /// Too few of the other voters have started, or are connected.
     pub fn may_remove(&self, id: MemberId) -> Result<(), RequestError> {
         let is_voter = self.membership.member(id).is_some_and(|it| !it.is_learner);
+        // A learner is in no quorum, and apply rejects an unknown ID.
         if !self.is_strict || !is_voter {
             return Ok(());
         }

@@ -90,6 +90,7 @@ impl Forwarder {
     async fn attempt(&self, batch: &[Renewal]) {
         let (member, term) = (&self.member, self.member.term().0);
         let ids: Vec<LeaseId> = batch.iter().map(|it| it.id).collect();
+        // This member may have become the leader since the keep-alives were queued.
         let ttls = if member.is_leader() {
             renew_as_leader(member, &ids).await
         } else if self.term_without_batches.load(Ordering::Relaxed) == term {
@@ -99,6 +100,7 @@ impl Forwarder {
             let time_limit = member.settings().election_timeout * 3 / 2;
             let parse = |response| leases::parse_batch(response, ids.len());
             match call_leader_within(member, leases::batch_request(&ids), time_limit, parse).await {
+                // The leader does not know batches. That holds for its term, and the next leader is asked again.
                 Some(None) => {
                     self.term_without_batches.store(term, Ordering::Relaxed);
                     return self.attempt_one_by_one(batch).await;
@@ -119,6 +121,7 @@ impl Forwarder {
         let attempt = |index: usize| async move {
             let renewal = &batch[index];
             if has_failed.load(Ordering::Relaxed) {
+                // After one failure the leader is probably gone, and the rest should wait for the next attempt.
                 return;
             }
             let request = leases::keep_alive_request(renewal.id);
@@ -162,5 +165,6 @@ pub(crate) async fn renew_as_leader(
         true
     };
     let is_leader = timeout(member.settings().election_timeout / 2, collect).await;
+    // A timeout only means that some keep-alives still wait, so the others are answered.
     is_leader.unwrap_or(true).then_some(ttls)
 }

@@ -26,6 +26,7 @@ pub async fn transfer_leadership(member: &MemberHandle, to: MemberId) -> MemberI
     let from = member.identity().member;
     info!("local-member-id" = %from, "current-leader-member-id" = %from, "transferee-member-id" = %to, "leadership transfer starting");
     member.transfer_leader(to);
+    // Between the two leaders there is a time without any, which is not yet the outcome.
     let leader = member
         .wait_for_leader(|it| it != from && it != MemberId(0))
         .await;
@@ -76,6 +77,7 @@ pub async fn fast_forward_first_election(member: MemberHandle) {
         let voters = Vec::from_iter(view.cluster.membership.voters());
         let linked = voters.iter().filter(|it| is_connected(&member, it.id()));
         let connected = 1 + linked.count();
+        // An early campaign can succeed only if a quorum is connected. A single voter campaigns at once anyway.
         if voters.len() > 1 && connected > voters.len() / 2 {
             info!(
                 connected,

@@ -28,9 +28,8 @@ pub(crate) struct CommandQueue {
 impl CommandQueue {
     /// Starts accepting commands.
     pub(crate) fn open(&self, sender: Sender<CoreCommand>, inline: Weak<dyn InlineExecutor>) {
-        // Cannot fail: the command queue is opened only once.
-        let _ = self.sender.set(sender);
-        let _ = self.inline.set(inline);
+        let is_first = self.sender.set(sender).is_ok() && self.inline.set(inline).is_ok();
+        assert!(is_first, "the command queue must be opened only once");
     }
 
     /// Rejects all further commands because the core thread is stopping.
@@ -48,6 +47,7 @@ impl CommandQueue {
         let Some(sender) = self.sender.get().filter(|_| !self.is_closed()) else {
             return command.reject_as_stopped();
         };
+        // The command is counted before it is sent, so that the queue never looks idle while it holds one.
         self.unfinished.fetch_add(1, Ordering::AcqRel);
         if let Err(refused) = sender.send(command) {
             refused.0.reject_as_stopped();
@@ -75,7 +75,11 @@ impl CommandQueue {
 
     /// Records that the core thread has executed `count` commands.
     pub(crate) fn mark_finished(&self, count: usize) {
-        self.unfinished.fetch_sub(count, Ordering::AcqRel);
+        let unfinished = self.unfinished.fetch_sub(count, Ordering::AcqRel);
+        assert!(
+            unfinished >= count,
+            "the core thread has executed more commands than were queued"
+        );
     }
 
     /// Reusable lists for the commands of a connection's turn.

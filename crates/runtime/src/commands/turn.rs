@@ -21,6 +21,7 @@ pub(crate) fn pending_commands_mut(turn: &mut Turn) -> &mut Vec<CoreCommand> {
 pub(crate) fn take_commands(turn: &mut Turn, pool: &CommandListPool) -> Option<CoreCommand> {
     let commands: &mut Vec<CoreCommand> = turn.existing_data()?;
     match commands.len() {
+        // A single command needs no batch, and the turn keeps its list.
         0 | 1 => commands.pop(),
         _ => Some(CoreCommand::Batch(std::mem::replace(commands, pool.take()))),
     }

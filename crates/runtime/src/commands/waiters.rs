@@ -150,6 +150,13 @@ impl<K: Copy + Eq + Hash, W> Default for ExpiringWaiters<K, W> {
 
 impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
     pub(crate) fn add(&mut self, key: K, waiter: W, deadline: Moment) {
+        // Expiry looks only at the front of the queue.
+        assert!(
+            self.in_order
+                .back()
+                .is_none_or(|(last, ..)| *last <= deadline),
+            "requests must be added in the order of their deadlines"
+        );
         self.in_order.push_back((deadline, key, waiter));
     }
 
@@ -169,6 +176,7 @@ impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
             if next == key {
                 return Some(waiter);
             }
+            // This request is older and still waits. It moves into the table, so that no later search passes it again.
             self.overtaken.insert(next, waiter);
             self.deadlines.push_back((deadline, next));
         }
@@ -187,11 +195,14 @@ impl<K: Copy + Eq + Hash, W> ExpiringWaiters<K, W> {
 
     pub(crate) fn next_deadline(&self) -> Option<Moment> {
         let overtaken = self.deadlines.front().map(|(deadline, _)| *deadline);
+        // Overtaken requests are older than all that are still in order, so their deadline comes first.
         overtaken.or_else(|| self.in_order.front().map(|(deadline, ..)| *deadline))
     }
 
     pub(crate) fn take_expired(&mut self, now: Moment) -> Vec<W> {
         let mut expired = Vec::new();
+        // The deadlines of requests that have been answered are dropped too, or they would wake the core thread for
+        // nothing.
         while let Some((deadline, key)) = self.deadlines.front().copied()
             && (deadline <= now || !self.overtaken.contains_key(&key))
         {

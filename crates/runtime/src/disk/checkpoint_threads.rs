@@ -62,6 +62,8 @@ impl CheckpointThreads {
         let (busy, waiting) = (load.clone(), Arc::clone(&unfinished));
         let mut last_completed = 0;
         let pace = move |bytes| {
+            // The job yields only to clients that are writing, and not while other jobs wait behind it, because apply
+            // would stall.
             if busy.is_busy(&mut last_completed) && waiting.load(Ordering::Relaxed) <= 1 {
                 kvorum_threads::sleep(transfer_time(bytes as u64, CHECKPOINT_BYTES_PER_SECOND));
             }
@@ -78,7 +80,11 @@ impl CheckpointThreads {
                 commits.observe_duration(started.elapsed());
             }
             let removals = std::mem::take(&mut queue.removals_done);
-            finished.fetch_sub(1 + removals, Ordering::Relaxed);
+            let counted = finished.fetch_sub(1 + removals, Ordering::Relaxed);
+            assert!(
+                counted > removals,
+                "more checkpoint jobs have ended than were submitted"
+            );
             result
         };
         spawn_job_thread("state", jobs, run, Arc::clone(completions))?;
@@ -194,6 +200,7 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
                 "cannot write a file; checkpoint writes are paused until there are disk space, inodes and file descriptors"
             );
         }
+        // The removals that would free the space may be queued behind this very job.
         let removals = self.queue.take_file_removal_jobs();
         if removals.is_empty() {
             kvorum_threads::sleep(CREATE_RETRY_DELAY);

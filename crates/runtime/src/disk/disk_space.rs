@@ -104,8 +104,10 @@ impl DiskSpaceMonitor {
             needs.free.files = 0;
         }
         if self.memory.is_on_tmpfs {
+            // On a tmpfs, the reserve takes memory.
             needs.reserve_bytes = needs.reserve_bytes.min(self.memory.percent(3));
         }
+        // The space for deleting all keys does not count as free, so that a full member can still be emptied.
         let kept_bytes = needs.kept_for_tombstones(self.tombstone_bytes);
         state.0.bytes = state.0.bytes.saturating_sub(kept_bytes);
         let is_log = log.0.bytes < state.0.bytes || log.0.files < state.0.files;
@@ -127,6 +129,7 @@ impl DiskSpaceMonitor {
         match self.space.on_free_space_measured(sample.free, sample.needs) {
             Some(ReserveAction::Release) => {
                 self.reserve.release()?;
+                // The release has changed the free space.
                 sample = self.measure_free_space(stored_bytes)?;
             }
             Some(ReserveAction::Reserve(bytes)) => {
@@ -188,6 +191,7 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
                 RETRY_DELAY
             }
         };
+        // On a tmpfs, replaced segments take memory, so a shortage of memory is a reason to delete them too.
         let are_files_short = monitor.memory.is_on_tmpfs && member.memory().pressure().is_tight();
         if (reporter.is_tight || are_files_short) && cleanup.iter().all(JoinHandle::is_finished) {
             cleanup = Some(tokio::spawn(release_retired_segments(member.clone())));

@@ -89,6 +89,7 @@ impl WalThreads {
             let (executor, load) = (Arc::clone(&executor), load.clone());
             move |job: &WalJob| {
                 let done = run_foreground_job(&executor, job);
+                // The job stops counting before it is reported, because the report may start the next one.
                 load.pending_jobs.fetch_sub(1, Ordering::Relaxed);
                 done
             }
@@ -123,6 +124,7 @@ impl WalThreads {
     fn count_and_select_lane(&self, job: &WalJob) -> &Sender<WalJob> {
         match job.lane() {
             WalJobLane::Foreground => {
+                self.assert_no_foreground_job();
                 self.load.pending_jobs.fetch_add(1, Ordering::Relaxed);
                 &self.foreground
             }
@@ -139,7 +141,14 @@ impl WalThreads {
     /// # Errors
     /// On an I/O error, after which the process must stop.
     pub(crate) fn run_job_inline(&self, job: &WalJob) -> Result<(), WalError> {
+        self.assert_no_foreground_job();
         run_foreground_job(&self.executor, job)
+    }
+
+    /// A write may begin only once the previous one is durable, or a torn tail could not be told from damage.
+    fn assert_no_foreground_job(&self) {
+        let pending = self.load.pending_jobs.load(Ordering::Relaxed);
+        assert_eq!(pending, 0, "only one foreground WAL job may be in flight");
     }
 
     /// Waits for the WAL threads to finish their queued jobs and exit.
@@ -166,6 +175,7 @@ fn spawn_job_thread(
             let failed = matches!(command, CoreCommand::DiskFailed(_));
             completions.execute_or_send(command);
             if failed {
+                // No job may follow a failed one, because the disk's contents are unknown.
                 return;
             }
         }

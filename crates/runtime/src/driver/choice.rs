@@ -48,6 +48,7 @@ pub(super) fn choose_driver(work: Work, load: MemberLoad) -> Driver {
         // With a backlog, the core thread's larger batches save more than the thread switch costs.
         (WorkKind::Request | WorkKind::Replication, true) => load.backlog <= INLINE_COMMANDS_MAX,
     };
+    // While a worker drives the state machines, its other connections wait. With one worker, those are all of them.
     let delays_other_connections = load.workers == 1
         || load.is_compacting
         || load.average_wal_write > INLINE_WRITE_LATENCY_MAX;

@@ -86,6 +86,7 @@ impl CompactionPacer {
         let (last, now) = (self.last.replace(slice).unwrap_or(slice), slice.ended_at);
         self.earned += slice.changes.saturating_sub(last.changes) * RECORDS_PER_CHANGE;
         self.earned = self.earned.saturating_sub(self.records as u64);
+        // A new compaction has arrived before this one has ended, so its share of the time is too small.
         if slice.compacted_revision != last.compacted_revision {
             self.overruns = (self.overruns + 1).min(COMPACTION_WEIGHT_MAX - 1);
         }
@@ -115,6 +116,7 @@ impl CompactionPacer {
             true => COMPACTION_WEIGHT_MAX,
             false => 1 + self.overruns,
         };
+        // Unused time counts only within the window, or a long pause would be followed by a long stretch of compaction.
         let oldest = Moment(slice.ended_at.0.saturating_sub(slice.took + SHARE_WINDOW));
         let span = slice.took * (weight + OTHER_WORK_WEIGHT) / weight;
         self.share_used_until =

@@ -85,10 +85,12 @@ impl InlineExecutor for SharedCoreDriver {
         let core = guard
             .as_mut()
             .filter(|core| choose_driver(work, core.load(self.workers)) == Driver::Sender);
+        // The queue is checked again under the lock, because a command may have been queued since the caller looked.
         let Some(core) = core.filter(|_| self.queue.is_idle()) else {
             return Some(command);
         };
         let (needs_wakeup, messages) = core.process_command_inline(command);
+        // A flush must hold no locks, and other threads should not wait while this one writes to sockets.
         drop(guard);
         if needs_wakeup {
             self.queue.send(CoreCommand::Wake);

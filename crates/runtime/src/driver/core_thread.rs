@@ -123,7 +123,6 @@ pub(crate) struct CoreThread {
     /// When this member learned of the latest leader.
     leader_elected_at: Option<Instant>,
     heartbeats: LateHeartbeatDetector,
-    /// The condition of the disk that was last acted on.
     /// The cluster state last exported to the metrics.
     last_reported_cluster: Option<Arc<ClusterState>>,
     /// Whether this is a single-member cluster. If so, the core thread may block on a WAL write, since no
@@ -274,11 +273,18 @@ impl CoreThread {
         command: CoreCommand,
     ) -> (bool, Vec<PendingFlush>) {
         self.published.metrics().inline_iterations.increment();
+        assert!(
+            self.inline_outputs.is_none(),
+            "inline iterations must not be nested"
+        );
         self.inline_outputs = Some(Vec::new());
         self.commands_in_iteration = 0;
         let now = self.clock.now();
         self.handle_command(command, now);
+        // With peers, a slow step is left to the core thread, because this thread may be the one that reads their
+        // messages.
         let is_idle = self.step_state_machines(!self.has_no_peers);
+        // The core thread chose its sleep before this command, which may have left work or set an earlier deadline.
         let needs_wakeup =
             !is_idle || self.stop.is_some() || self.next_deadline() < self.sleeps_until;
         (needs_wakeup, self.inline_outputs.take().unwrap_or_default())
@@ -297,6 +303,7 @@ impl CoreThread {
             .is_ready(MemberComponent::Apply, Moment::default())
             || !self.proposals.is_empty()
         {
+            // Apply has used up its time, or proposals are held for it, so the next iteration starts at once.
             return Moment::default();
         }
         // Even without ticks, wake up to refresh time-based metrics such as the checkpoint age.
@@ -352,10 +359,13 @@ impl CoreThread {
                     self.published.metrics().appends_received.increment();
                 }
                 self.core.input(core::CoreInput::Message(message));
+                // The message has left the command queue, so it no longer counts against what the peer may send.
                 drop(permit);
             }
             CoreCommand::Input(input) => {
                 if matches!(input, core::CoreInput::Snapshot { .. }) {
+                    // Proposals from before this moment may be inside the snapshot; see
+                    // `fail_proposals_predating_snapshot`.
                     self.last_snapshot_received_at = now;
                 }
                 self.core.input(input);
@@ -378,7 +388,8 @@ impl CoreThread {
                 waiter,
             } => {
                 let token = lease::LeaseRequestToken(self.next_read_or_lease_token());
-                self.leases.insert(token, waiter);
+                let replaced = self.leases.insert(token, waiter);
+                assert!(replaced.is_none(), "a lease request's token must be new");
                 self.core.input(make_input(token, id));
             }
             CoreCommand::Inspect(inspect) => inspect(&self.core, self.core.status()),
@@ -390,6 +401,7 @@ impl CoreThread {
             CoreCommand::WalJobDone(job) => self.on_wal_job_done(job),
             CoreCommand::DiskFailed(error) => self.stop_with_fatal_error(error),
             CoreCommand::Wake => {}
+            // A fatal error or a removal remains the reason, because it decides how the process ends.
             CoreCommand::Stop => self.stop = self.stop.take().or(Some(StopReason::Requested)),
         }
     }
@@ -427,6 +439,7 @@ impl CoreThread {
             }
             let started = Instant::now();
             self.core.step(machine, now);
+            self.core.check_positions();
             let elapsed = started.elapsed();
             if machine == MemberComponent::Apply {
                 apply_time += elapsed;
@@ -485,6 +498,7 @@ impl CoreThread {
         if self.has_unreported_view {
             measure::update_store_gauges(metrics, &self.core);
             self.log_cluster_changes_and_update_gauges();
+            // The cluster's state is not reported during a replay, so this stays due until the replay has ended.
             self.has_unreported_view = self.core.replay_progress().is_some();
         }
         let metrics = self.published.metrics();
@@ -552,6 +566,7 @@ impl CoreThread {
             return;
         }
         self.core.input(core::CoreInput::Tick);
+        // The next tick is due one interval after this one was, so that small delays do not slow down the Raft clock.
         self.next_tick = (self.next_tick + self.settings.tick).max(now);
     }
 
@@ -569,6 +584,7 @@ impl CoreThread {
     /// Fails the proposals made before the last received snapshot. Their entries may be covered by it and
     /// never applied locally, so their outcome is unknown.
     fn fail_proposals_predating_snapshot(&mut self) {
+        // All proposals have the same timeout, so those from before the snapshot are the ones that expire by then.
         let lost = self
             .waiters
             .take_expired(self.last_snapshot_received_at + self.settings.request_timeout);
@@ -608,6 +624,7 @@ impl CoreThread {
     }
 
     fn refuse_clients_and_schedule_stop(&mut self) {
+        // Both a peer's notice and the applied entry may report the removal, and the second must not postpone the stop.
         if self.stop_after_removal_at.is_none() {
             self.stop_after_removal_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
             self.published.mark_removed();
@@ -691,6 +708,8 @@ impl CoreThread {
             };
             self.core.step(machine, self.clock.now());
             while let Some(output) = self.core.take_output() {
+                // Only the WAL still matters. The clients have their errors, and the peers will see the connections
+                // close.
                 if let core::CoreOutput::Job(job) = output {
                     self.wal_threads.submit_job(job);
                 }

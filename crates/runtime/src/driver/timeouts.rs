@@ -26,6 +26,7 @@ pub(crate) fn classify_proposal_timeout(
     if arrived_shortly_before_election(received_at, elected_at, election_timeout) {
         return RequestError::TimeoutDueToLeaderFail;
     }
+    // A leader depends on a majority of the members, and a follower only on its link to the leader.
     let was_connected = if leader == published.identity().member {
         let view = published.read_view();
         let members = || view.cluster.membership.members().map(ClusterMember::id);

@@ -59,6 +59,7 @@ impl MemberHandle {
             pair.map_or(0, |pair| pair.stored_bytes())
         });
         // One revision stays in memory until it is complete, however small its request was.
+        // A client could have sent as much as the request limit, so only more than that can be refused.
         if copied > self.0.settings.request_bytes_max as u64
             && copied > self.memory().plan().copied_bytes_max()
         {

@@ -131,6 +131,8 @@ impl MemberHandle {
     ) {
         let payload = candidate.request.payload();
         if self.is_on_trial() && !matches!(payload, Payload::ClusterMemberAttrSet(_)) {
+            // A member on trial must not change the cluster. It only publishes its own name and URLs, as every member
+            // does.
             return (candidate.waiter).send_error(RequestError::NotSupportedForLearner);
         }
         if self.fits_quota(payload) {
@@ -141,6 +143,8 @@ impl MemberHandle {
             };
             return commands.extend(self.build_proposal_ignoring_quota(candidate, received_at));
         }
+        // Catching up would change nothing here: a sole voter is current, there is no leader to ask, or the cause is a
+        // full disk.
         if self.can_skip_read_index() || !self.has_leader() || self.is_held_for_disk() {
             // Checking the quota again keeps a stalled thread from raising an alarm that was cleared meanwhile.
             let alarm = self.no_space_alarm_proposal();
@@ -192,6 +196,7 @@ impl MemberHandle {
         };
         let stored_bytes = self.stored_bytes();
         if stored_bytes >= CompactWhenFull::threshold_bytes(quota) {
+            // This wakes the task that compacts a store before it is full.
             self.0.nearly_full.notify_one();
         }
         quota::check(stored_bytes, quota, quota::request_cost(payload)).is_ok()

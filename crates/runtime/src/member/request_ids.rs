@@ -42,6 +42,7 @@ impl RequestIdGenerator {
 
     /// Generates a strictly positive lease id.
     pub(crate) fn next_lease_id(&self) -> LeaseId {
+        // A lease ID is signed, and clearing the top bit keeps it positive.
         LeaseId((self.next().0 & (u64::MAX >> 1)) as i64)
     }
 }

@@ -55,6 +55,7 @@ impl MemoryPressure {
             0
         };
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        // Before the first measurement the value is 0, which `set_free_bytes` never stores.
         free_bytes == 0 || store.memory_bytes.saturating_add(files) <= free_bytes
     }
 
@@ -148,6 +149,7 @@ impl MemoryGate {
         }
         let mut relief = self.pressure.relief.subscribe();
         let admitted = relief.wait_for(|()| self.admits_write(|| bytes));
+        // This write already has a receiver, so it is included in the count.
         if self.pressure.relief.receiver_count()
             <= self.plan().waiting_writes_max().min(WAITING_WRITES_MAX)
             && tokio::time::timeout(WRITE_WAIT_MAX, admitted).await.is_ok()
@@ -166,6 +168,7 @@ impl MemoryGate {
     /// `needed_bytes` is what the process uses, plus what it keeps free for its data.
     pub(crate) fn record_need(&self, needed_bytes: u64) {
         let own_bytes_max = self.plan().write_bytes_max(needed_bytes);
+        // Waiting writes are woken only when the limit has risen, since no other change can admit one.
         if self.write_bytes_max.swap(own_bytes_max, Ordering::Relaxed) < own_bytes_max {
             self.pressure.relief.send_replace(());
         }

@@ -163,6 +163,8 @@ impl MemoryPlan {
         } else {
             0
         };
+        // Writes stop at 90 % of the limit. Of a small limit, the remaining tenth is too little, so the difference is
+        // reserved.
         let headroom = HEADROOM_BYTES_MIN.saturating_sub(self.percent(10));
         view.keys.index_copy_bytes()
             + view.leases.memory_bytes

@@ -53,6 +53,10 @@ impl CommitNoticeHolder {
         }
         self.appends = self.appends.saturating_add(1);
         self.ends_at = Some(now + APPEND_GAP_MAX);
+        assert!(
+            self.held.is_none() || self.deadline().is_some(),
+            "a held commit notice must have a deadline"
+        );
     }
 
     /// When to call [`Self::end_burst`]; `None` while notices are not held.

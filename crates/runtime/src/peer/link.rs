@@ -253,6 +253,8 @@ impl PeerLink {
             match outbox.push(message) {
                 Ok(flush) => return Ok(Some(flush)),
                 Err((_, OutboxPushError::Full)) => {
+                    // The message takes no other route, because the peer is not reading, and it would overtake those in
+                    // the queue.
                     self.record_dropped_message(kind.name());
                     return Ok(None);
                 }
@@ -303,6 +305,7 @@ impl PeerLink {
 
     /// Passes a Raft message to the core thread. Waits while too much data from this peer is already queued.
     pub(super) async fn deliver_to_core(&self, message: Box<raftpb::Message>) {
+        // The peer has a client that waits for a commit, so it must hear of each one without delay.
         if matches!(
             message.r#type(),
             raftpb::MessageType::MsgProp | raftpb::MessageType::MsgReadIndex
@@ -312,6 +315,7 @@ impl PeerLink {
         }
         let entries = message.entries.iter().map(|entry| entry.data().len());
         let bytes = MESSAGE_OVERHEAD_BYTES + entries.sum::<usize>();
+        // A message that is larger than the whole capacity takes all of it, or it would wait for ever.
         let permits = bytes.min(inbound_bytes_max(&self.local)) as u32;
         let permit = Arc::clone(&self.inbound_capacity).acquire_many_owned(permits);
         // The semaphore is never closed.
@@ -333,8 +337,12 @@ impl PeerLink {
 
     /// Notifies consensus if the peer closed its last stream, because its process has probably exited.
     pub(super) fn on_inbound_stream_closed(&self, closed_by_peer: bool) {
-        let last = self.inbound_stream_count.fetch_sub(1, Ordering::AcqRel) == 1;
-        if last && closed_by_peer {
+        let open = self.inbound_stream_count.fetch_sub(1, Ordering::AcqRel);
+        assert!(
+            open > 0,
+            "an inbound stream must be opened before it closes"
+        );
+        if open == 1 && closed_by_peer {
             self.local
                 .send_core_input(core::CoreInput::PeerDisconnected(self.id));
         }

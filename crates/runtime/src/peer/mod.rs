@@ -154,6 +154,7 @@ impl LinkTable {
     /// Starts, updates and stops links to match the routes.
     fn follow_routes(&mut self, local: &Arc<LocalMemberContext>) {
         if self.is_stopped {
+            // A request that arrives during the shutdown must not start the tasks of a link again.
             return;
         }
         self.links.retain(|id, link| {
@@ -269,6 +270,7 @@ impl PeerLinks {
         match self.link(to) {
             Some(link) => snapshot::spawn_snapshot_sender(&link, number, message, state),
             None => {
+                // Consensus sends this peer nothing until it has heard how the snapshot ended.
                 let received = false;
                 self.0
                     .local

@@ -111,6 +111,7 @@ impl PeerOutbox {
         outbox.0.lock().bytes_max = bytes_max;
         let mut ticks = interval(heartbeat);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // An interval fires at once, and the first heartbeat should come only after a whole period.
         ticks.reset();
         let body = OutboundStreamBody {
             outbox: outbox.clone(),
@@ -218,6 +219,8 @@ impl BodyChunkSource for OutboundStreamBody {
             // Poll again to register the waker for the next tick.
             let _ = self.ticks.poll_tick(cx);
         }
+        // New messages are taken only when the earlier ones are encoded, so a slow peer fills the queue and its limits
+        // apply.
         if self.dequeued.is_empty() {
             let mut queue = self.outbox.0.lock();
             if queue.closed {
@@ -230,6 +233,7 @@ impl BodyChunkSource for OutboundStreamBody {
                 queue.reader = Some(cx.waker().clone());
                 return Poll::Pending;
             }
+            // The whole queue changes hands in one swap, so the lock is held for a constant time.
             queue.bytes = 0;
             std::mem::swap(&mut queue.messages, &mut self.dequeued);
         }

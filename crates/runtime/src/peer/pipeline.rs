@@ -45,6 +45,7 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
             Some(connection) => Some(connection),
             None => tokio::select! {
                 dialed = link.dial() => dialed.inspect_err(|it| link.on_post_failed(it)).ok(),
+                // The peer has reached this member, so its stream can carry the message without waiting for the dial.
                 () = stream_opened => None,
             },
         };
@@ -62,6 +63,8 @@ pub(super) async fn send_queued_messages(link: Arc<PeerLink>, queue: PipelineQue
                 link.peer_alive.notify_waiters();
             }
             Err(error) => {
+                // The message is not sent again, because the peer may have received it, and a proposal must never be
+                // duplicated.
                 link.urls.skip_failed_url(&connection.url);
                 link.sent_failures.increment();
                 link.on_post_failed(&error);

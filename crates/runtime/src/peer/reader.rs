@@ -54,6 +54,7 @@ impl PeerStreamError {
     fn is_closed_by_peer(&self) -> bool {
         match self {
             Self::Ended => true,
+            // A timeout may come from a partition, behind which the peer still runs and may still lead.
             Self::Io(error) => error.kind() != io::ErrorKind::TimedOut,
             _ => false,
         }
@@ -168,6 +169,7 @@ async fn read_messages_until_closed(
     loop {
         idle.as_mut().reset(Instant::now() + local.read_timeout);
         let chunk = tokio::select! {
+            // Data that has arrived counts before the timer, so that a pause of this process is not blamed on the peer.
             biased;
             chunk = response.body.next_chunk() => chunk,
             () = &mut idle => return PeerStreamError::TimedOut,

@@ -38,6 +38,8 @@ impl IncomingSnapshotSlot {
             match admission {
                 SlotAdmission::Granted => break,
                 SlotAdmission::Refused => return None,
+                // The transfer that holds the slot has been told to stop. The request is repeated once the slot
+                // changes.
                 SlotAdmission::Preempting => timeout(PREEMPTION_TIMEOUT, changes.changed())
                     .await
                     .ok()?

@@ -111,6 +111,8 @@ impl RaftStreamEncoder {
         if self.kind == StreamKind::Messages {
             return encode_length_prefixed(message, out);
         }
+        // The short form has no position, term or history of its own, so the reader's values must all be right for this
+        // message.
         let continues = self.position.index == message.index()
             && self.position.term == message.log_term()
             && message.log_term() == message.term()
@@ -238,6 +240,7 @@ impl RaftStreamDecoder {
         let mut block = self.buffer.split_to(end).freeze();
         block.advance(skip + LENGTH_BYTES);
         let message = raftpb::Message::decode(block)?;
+        // No member has the ID 0, so this cannot be a heartbeat of Raft.
         let is_heartbeat = has_message_type(&message, raftpb::MessageType::MsgHeartbeat)
             && message.from() == 0
             && message.to() == 0;
@@ -256,10 +259,13 @@ impl RaftStreamDecoder {
         if count > ENTRIES_MAX {
             return Err(WireError::TooManyEntries(count));
         }
+        // The count comes from the peer, so no more is allocated than the bytes that have arrived can hold.
         let mut ends = Vec::with_capacity((count as usize).min(self.buffer.len() / LENGTH_BYTES));
         let mut end = 1 + LENGTH_BYTES;
         for _ in 0..count {
             let Some(next) = length_prefixed_block_end(&self.buffer, end)? else {
+                // Nothing is consumed until the whole frame has arrived, so the next call starts again at its
+                // beginning.
                 return Ok(None);
             };
             ends.push((end + LENGTH_BYTES, next));

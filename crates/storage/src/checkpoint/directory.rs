@@ -143,6 +143,7 @@ impl<V: Vfs> CheckpointDir<V> {
     /// [`CheckpointFileError`] on an I/O error, or if the file does not match its manifest entry.
     pub fn open_segment(&self, listed: &ListedSegment) -> Result<Segment, CheckpointFileError> {
         let segment = self.map_segment(listed.id)?;
+        // A sound segment with this ID may still be another file, for example from another copy of the directory.
         if ListedSegment::from_segment(&segment) == *listed {
             Ok(segment)
         } else {
@@ -292,6 +293,7 @@ impl<V: Vfs> CheckpointDir<V> {
     ) -> Result<(), CheckpointFileError> {
         let (temp_name, name) = (self.path.join(temp_name), self.path.join(name));
         let mut file = self.recreate(&temp_name, &manifest.encode())?;
+        // The contents are durable before the name is, so a crash leaves the old manifest or the whole new one.
         file.sync()
             .map_err(|error| disk_error(&temp_name, "syncing", error))?;
         self.vfs
@@ -303,6 +305,7 @@ impl<V: Vfs> CheckpointDir<V> {
     fn recreate(&self, name: &Path, bytes: &[u8]) -> Result<V::File, CheckpointFileError> {
         let exists = self.vfs.exists(name);
         if exists.map_err(|error| disk_error(name, "checking for existence", error))? {
+            // A crash or a failed attempt may have left the file, and it may be longer than the new contents.
             self.remove_file(name)?;
         }
         self.open_and_write(name, OpenMode::CreateNew { mode: FILE_MODE }, 0, bytes)

@@ -96,6 +96,7 @@ impl Manifest {
         let length = file.len() as u64;
         let wrong_length = (length, ManifestDamage::Length { length });
         if !file.starts_with(&MAGIC) {
+            // A file that ends within the magic bytes was cut short, and is not a file of another kind.
             let damage = if MAGIC.starts_with(file) {
                 ManifestDamage::Length { length }
             } else {
@@ -108,12 +109,14 @@ impl Manifest {
         }
         let mut head = file.slice(MAGIC.len()..HEAD_BYTES);
         let (found, known) = (head.get_u32_le(), VERSION);
+        // A newer format may put its checksums elsewhere, so the version is judged before them.
         if found > known {
             return Err((8, ManifestDamage::Newer { found, known }));
         }
         let count = head.get_u32_le() as usize;
         let list_end = HEAD_BYTES + count * SEGMENT_ENTRY_BYTES;
         let body_start = list_end + CHECKSUM_BYTES;
+        // The count is not verified yet, so it is checked against the file before anything is sliced.
         if file.len() < body_start + CHECKSUM_BYTES {
             return Err(wrong_length);
         }

@@ -56,6 +56,7 @@ impl KeyTableWriter {
         encode_varint((row.revision.main - self.first_main) as u64, out);
         encode_varint(row.revision.sub as u64, out);
         encode_varint(row.version as u64, out);
+        // A tombstone has the version 0, and neither a creation nor a lease.
         if row.version != 0 {
             encode_varint((row.revision.main - row.create_revision) as u64, out);
             encode_varint(row.lease as u64, out);
@@ -183,6 +184,7 @@ fn decode_row(
     let main = first_main.checked_add_unsigned(read_varint(rest)?)?;
     let sub = i64::from(u32::try_from(read_varint(rest)?).ok()?);
     let revision = ChangeRevision { main, sub };
+    // Rows ascend by key and then by revision. Merging the tables relies on that, so any other order is damage.
     if key_order.then(Some(revision).cmp(&previous)) != Ordering::Greater {
         return None;
     }

@@ -106,6 +106,7 @@ impl SegmentMerger {
                 false => SegmentChunk::Empty,
             });
         }
+        // The revision table follows the frames in the file, so all frames are handed out first.
         if has_rows_left || !self.out.is_empty() {
             return Ok(SegmentChunk::Chunk(self.out.split().freeze()));
         }
@@ -130,6 +131,7 @@ impl SegmentMerger {
         let source = &self.sources[self.source];
         let row = self.row;
         let revision = source.revision_at(row);
+        // A dropped change costs its row, so that a step through dead changes ends too.
         let mut cost = layout::ROW_BYTES;
         if keep(revision) {
             source.prefetch_for_scan(&mut self.read_ahead, row);

@@ -70,15 +70,18 @@ impl Segment {
             return Err(fail(length - 8, SegmentDamageKind::Magic));
         }
         let (found, known) = (u32_at(file, 8), VERSION);
+        // A newer format may lay out the rest differently, so it is reported before anything else is interpreted.
         if found > known {
             return Err(fail(8, SegmentDamageKind::Newer { found, known }));
         }
         let found = SegmentId(u64_at(file, 16));
         if found != id {
+            // A sound file under the wrong name would pass all checksums.
             return Err(fail(16, SegmentDamageKind::Id { found }));
         }
         let number = |at| usize::try_from(u64_at(file, trailer + at)).unwrap_or(usize::MAX);
         let (rows, rows_offset, keys_offset) = (number(0), number(8), number(16));
+        // These numbers are not verified yet, and they say where the checksummed tables are, so no sum may overflow.
         let tables_end = rows
             .checked_mul(ROW_BYTES)
             .and_then(|rows| rows.checked_add(rows_offset))
@@ -99,6 +102,7 @@ impl Segment {
             file: mapped,
         };
         segment.verify_table_checksum()?;
+        // The searches rely on this order, and a checksum shows only that the table is as it was written.
         segment.check_revision_table_order()?;
         segment.first = segment.revision_at(0);
         segment.last = segment.revision_at(rows - 1);
@@ -382,6 +386,7 @@ impl Segment {
         if start >= end {
             return Ok(0);
         }
+        // The totals come from the mapped file, which may be damaged after it was opened.
         Ok(self
             .bytes_freed_before_row(end)?
             .saturating_sub(self.bytes_freed_before_row(start)?))
@@ -488,6 +493,7 @@ impl Segment {
     }
 
     fn bytes_freed_before_row(&self, row: usize) -> Result<u64, SegmentDamage> {
+        // The table has a total only for each block, so the rows of the last, partial block are read.
         let mut sum = self.bytes_freed_before_block(row / ROWS_PER_SUM);
         let rows = row / ROWS_PER_SUM * ROWS_PER_SUM..row;
         self.prefetch_rows(rows.clone());

@@ -18,6 +18,8 @@ impl AppendBuffer {
     /// Empties the buffer, for bytes that will be written at `file_offset`.
     pub fn restart_at(&mut self, file_offset: u64) {
         self.file_offset = file_offset;
+        // Direct I/O needs the bytes at the same position within a block in memory as in the file. A small buffer is
+        // never written that way.
         self.start = if self.storage.capacity() < DIRECT_BYTES_MIN {
             0
         } else {
@@ -53,12 +55,14 @@ impl AppendBuffer {
     fn grow(&mut self, additional: usize) {
         let mut capacity = self.len() + additional.max(self.len());
         if capacity >= DIRECT_BYTES_MIN {
+            // The extra block leaves room for the offset that `restart_at` chooses.
             capacity += BLOCK_BYTES;
         }
         let mut grown = Self {
             storage: Vec::with_capacity(capacity),
             ..Self::default()
         };
+        // The new allocation has another address, so the alignment is chosen again.
         grown.restart_at(self.file_offset);
         grown.storage.extend_from_slice(self);
         *self = grown;

@@ -60,6 +60,7 @@ impl DirectWriter {
             return Ok(false);
         }
         let flags = rustix::fs::fcntl_getfl(file)?;
+        // A file system without direct I/O refuses the flag, and will not change its mind.
         if rustix::fs::fcntl_setfl(file, flags | OFlags::DIRECT).is_err() {
             self.unsupported = true;
             return Ok(false);
@@ -69,6 +70,7 @@ impl DirectWriter {
         } else {
             self.write_aligned_chunks(file, offset, front.chain(back), front.len() + back.len())
         };
+        // The flag is cleared even after a failed write, because the file's other writes are not aligned.
         rustix::fs::fcntl_setfl(file, flags)?;
         match written {
             // Some file systems accept `O_DIRECT` but reject the write. The buffered fallback overwrites any
@@ -111,6 +113,7 @@ impl DirectWriter {
             let filled = CHUNK_BYTES.min(length - start);
             let blocks = &mut buffer[..filled.next_multiple_of(BLOCK_BYTES)];
             source.read_exact(&mut blocks[..filled])?;
+            // The buffer is reused, and the padding must be zeros, or old bytes would follow the last record.
             blocks[filled..].fill(0);
             file.write_all_at(blocks, offset + start as u64)?;
         }

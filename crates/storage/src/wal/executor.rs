@@ -135,6 +135,7 @@ impl<V: Vfs> WalExecutor<V> {
     ) -> Result<(), WalError> {
         let temp_path = self.directory.join(spare.name());
         let final_path = self.directory.join(next.to_string());
+        // The preparation is skipped without an error when space or descriptors are short, so the file may be missing.
         let spare_exists = prepared
             && self.vfs.exists(&temp_path).map_err(WalError::during(
                 &temp_path,
@@ -228,6 +229,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
             Some((open, file)) if *open == segment => file,
             filling => {
                 let file = match self.vfs.open(&path, OpenMode::ReadWrite) {
+                    // Zeros only make later writes faster, so the job counts as done without them.
                     Err(error) if crate::vfs::lacks_descriptors(&error) => return Ok(()),
                     opened => opened.map_err(failed)?,
                 };
@@ -236,6 +238,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
         };
         let end = offset + length;
         let is_first_use = preallocation_bytes(offset, self.segment_bytes) < self.segment_bytes;
+        // A new WAL has only a small allocation. It gets the rest when the zeros cross the threshold.
         if is_first_use && preallocation_bytes(end, self.segment_bytes) == self.segment_bytes {
             preallocate_if_possible(file, self.segment_bytes).map_err(failed)?;
         }
@@ -260,6 +263,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
 
     fn remove_file(&mut self, segment: WalFileName) -> Result<(), WalError> {
         let path = self.directory.join(segment.to_string());
+        // An open descriptor would keep the file's space allocated.
         self.filling.take_if(|(open, _)| *open == segment);
         let removed = match self.vfs.remove(&path) {
             // An earlier attempt may have lacked only a descriptor for the directory.

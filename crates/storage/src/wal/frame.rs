@@ -179,6 +179,8 @@ fn encode_length_field(size: usize) -> u64 {
 /// Decodes a WAL frame's length field into the record size, or `None` if the field is invalid.
 pub(super) fn decode_length_field(field: u64) -> Option<usize> {
     let size = usize::try_from(field & ((1 << SIZE_BITS) - 1)).ok()?;
+    // No checksum covers the length field, but its padding bits follow from the size, so encoding it again finds some
+    // damage.
     (size != 0 && encode_length_field(size) == field).then_some(size)
 }
 
@@ -212,6 +214,7 @@ impl RawWalRecord<'_> {
     /// Verifies the record against the running checksum, and returns the new one. The first checksum record replaces 0.
     pub(super) fn continue_checksum(&self, crc: u32) -> Result<u32, WalDamage> {
         let expected = match self.kind {
+            // Replay may begin in any file, whose first record supplies the checksum of the files before it.
             WalRecordType::Crc if crc == 0 => self.crc,
             WalRecordType::Crc => crc,
             WalRecordType::Metadata
@@ -245,6 +248,7 @@ pub(super) enum FrameReadResult<'a> {
 pub(super) fn read_frame(file: &[u8], offset: usize) -> FrameReadResult<'_> {
     let rest = &file[offset..];
     let Some((field, body)) = rest.split_first_chunk::<LENGTH_BYTES>() else {
+        // A preallocated file may end in fewer zeros than a length field has.
         return match rest.iter().all(|byte| *byte == 0) {
             true => FrameReadResult::End,
             false => FrameReadResult::Damaged(WalDamage::Truncated {

@@ -211,6 +211,11 @@ impl WriteAheadLog {
                 index > 0,
                 "a raft entry appended to the WAL must have an index of at least 1"
             );
+            // Replay refuses such an entry as damage, so the member could never start again.
+            assert!(
+                index > self.hard_state.commit.unwrap_or(0),
+                "an entry appended to the WAL must not replace a committed one: index {index}"
+            );
             assert!(
                 if position == 0 {
                     index <= last + 1
@@ -244,6 +249,7 @@ impl WriteAheadLog {
         hard_state: Option<HardState>,
     ) {
         let index = LogIndex(snapshot.index.unwrap_or(0));
+        // A checkpoint lies within the log, and the entries after it stay.
         self.last_index = self.last_index.max(index);
         self.append_snapshot_record(ticket, snapshot, hard_state);
     }
@@ -260,6 +266,7 @@ impl WriteAheadLog {
         snapshot: &Snapshot,
         hard_state: HardState,
     ) {
+        // The entries after the snapshot are void, so the log may become shorter.
         self.last_index = LogIndex(snapshot.index.unwrap_or(0));
         self.append_snapshot_record(ticket, snapshot, Some(hard_state));
     }
@@ -352,6 +359,8 @@ impl WriteAheadLog {
         };
         let useful = self.average_group_bytes.saturating_mul(SPARE_GROUPS_MAX);
         bytes.clear();
+        // The larger buffer is kept, unless it is far larger than the recent writes: a burst must not hold its memory
+        // for ever.
         if (self.spare_buffer.capacity()..=useful.min(SPARE_BYTES_MAX)).contains(&bytes.capacity())
         {
             self.spare_buffer = bytes;
@@ -432,6 +441,8 @@ impl WriteAheadLog {
         self.group_ticket = Some(ticket);
         self.group_must_sync |= must_sync;
         if !self.group_must_sync && self.foreground.is_none() && self.sealed.is_none() {
+            // Nothing before this append is waiting for the disk, and it needs no sync itself, so it can be reported at
+            // once.
             self.report_persisted(None);
         }
         self.group_must_sync |= self.group.buffered_bytes() >= WAITING_BYTES_MAX;
@@ -440,6 +451,8 @@ impl WriteAheadLog {
 
     /// Reports appends as persisted, up to the one just written or a later one that needs no sync.
     fn report_persisted(&mut self, written: Option<AppendTicket>) {
+        // Appends in the next group that need no sync were only waiting for this job. One that needs a sync holds them
+        // all back.
         let waiting = if self.group_must_sync {
             None
         } else {
@@ -475,11 +488,13 @@ impl WriteAheadLog {
         if self.foreground.is_some() {
             return;
         }
+        // A pending rotation goes first, because the buffered records belong into the next file.
         if self.sealed.is_none() && self.pending_rotation.is_none() && self.group_must_sync {
             self.seal_buffered_records_into_write();
         }
         if let Some((write, ticket)) = self.sealed.take() {
             if self.conflicts_with_running_zero_fill(&write) {
+                // The zeros could land after the records and overwrite them, so the write waits.
                 self.sealed = Some((write, ticket));
                 return;
             }
@@ -500,6 +515,10 @@ impl WriteAheadLog {
     fn seal_buffered_records_into_write(&mut self) {
         let segment = self.current_file();
         let offset = self.offset;
+        assert!(
+            offset.is_multiple_of(8),
+            "a WAL write must begin at a frame boundary"
+        );
         let bytes = self
             .group
             .swap_buffer(std::mem::take(&mut self.spare_buffer));
@@ -531,6 +550,7 @@ impl WriteAheadLog {
         };
         self.group.write_crc_record();
         self.group.write_metadata(&self.metadata);
+        // The file repeats the hard state, so that the older files can be removed.
         if !is_empty_hard_state(&self.hard_state) {
             self.group.write_hard_state(&self.hard_state);
         }
@@ -567,6 +587,7 @@ impl WriteAheadLog {
                 self.filled = self.filled.max(zeros);
                 (spare, true)
             }
+            // The background job still has its file, so the rotation creates one under the other name.
             NextFileState::Preparing(spare) => (spare.other(), false),
             NextFileState::None => (WalTempName::Zero, false),
         };
@@ -586,6 +607,7 @@ impl WriteAheadLog {
             WalDiskOp::Write { offset, bytes, .. } => {
                 padded_append_end(*offset, bytes.len()) > *zeros_from
             }
+            // A rotation truncates the full file, which a zero-fill in flight could extend again.
             WalDiskOp::Rotate { .. } => true,
             WalDiskOp::ZeroFill { .. }
             | WalDiskOp::PrepareNextFile { .. }
@@ -597,6 +619,7 @@ impl WriteAheadLog {
         if self.background.is_some() {
             return;
         }
+        // Writes wait soonest for the zeros, then for the next file, and never for a removal.
         let Some(work) = self
             .next_zero_fill_job()
             .or_else(|| self.next_file_preparation_job())
@@ -639,6 +662,11 @@ impl WriteAheadLog {
     fn next_zero_fill_job(&self) -> Option<WalDiskOp> {
         let ahead = self.options.zero_fill_bytes;
         let wanted = self.options.file_bytes.min(self.offset + ahead);
+        assert!(
+            self.filled >= self.offset,
+            "a zero-fill must not begin before the end of the sealed records"
+        );
+        // Zeros are added only when half of the distance is used up, so that each job is worth its sync.
         let enough = self.filled - self.offset >= ahead.div_ceil(2) || self.filled >= wanted;
         if self.is_rotating() || enough || self.has_large_groups() {
             return None;
@@ -683,6 +711,7 @@ impl WriteAheadLog {
     }
 
     fn next_file_removal_job(&self) -> Option<WalDiskOp> {
+        // A low disk overrides `max_wals`, also the value 0 that keeps all files.
         let keep = if self.is_disk_space_low {
             1
         } else {

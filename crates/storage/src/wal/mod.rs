@@ -216,6 +216,7 @@ pub fn create<V: Vfs>(
     }
     let mut head = WalEncoder::new(0);
     head.write_crc_record();
+    // Replay must start at a snapshot record, so a new log has one at the index 0.
     head.write_metadata(&metadata);
     head.write_snapshot(&Snapshot::default());
     // Marks the WAL file as one in which each write starts with a checksum record; see `torn_tail`.
@@ -341,6 +342,7 @@ pub fn read(vfs: &impl Vfs, directory: &Path) -> Result<RecoveredRaftState, WalE
     let (mut result, mut previous) = (read_once(vfs, directory), None);
     for _ in 1..READINGS_MAX {
         let found = place(&result);
+        // Damage that stays in the same place is real.
         if found.is_none() || found == previous {
             break;
         }
@@ -402,6 +404,7 @@ fn list_wal_files(vfs: &impl Vfs, directory: &Path) -> Result<Vec<WalFileName>, 
         .filter_map(|name| WalFileName::parse(name))
         .collect();
     segments.sort_unstable();
+    // A missing file in the middle has lost entries and votes, which no later file replaces.
     if let Some(gap) = segments
         .windows(2)
         .find(|pair| pair[0].sequence.checked_add(1) != Some(pair[1].sequence))
@@ -453,6 +456,7 @@ fn replay_from_latest_snapshot<V: Vfs>(
         let mut file = open(last)?;
         let tail = replay.replay_last_file(&mut file)?;
         let is_whole = needed.len() == segments.len();
+        // Without older files there is nothing more to try, and `finish` reports what is missing.
         if is_whole || replay.can_skip_older_files(needed[0].first_index) {
             let damaged = |damage| file.damaged_at(tail.offset, damage);
             let recovered = replay.finish().map_err(damaged)?;
@@ -517,6 +521,7 @@ fn repair_torn_tail<V: Vfs>(
     let mut copy = path.as_os_str().to_owned();
     copy.push(BROKEN_SUFFIX);
     let copy = PathBuf::from(copy);
+    // The copy is durable before anything is cut, so an operator can still inspect the bytes.
     let used = back_up_file(vfs, directory, contents, &copy)?;
     file.set_length(tail.offset as u64)
         .and_then(|()| file.sync())

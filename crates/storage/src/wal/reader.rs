@@ -76,6 +76,7 @@ impl<V: Vfs> WalReader<V> {
             .iter()
             .rfind(|it| it.first_index <= request.first)
             .map(|&it| start_of(it, 0));
+        // A saved position is of no use if it lies beyond the first wanted entry, or if its file has been removed.
         let resume = request
             .resume
             .filter(|it| it.next <= request.first && files.contains(&it.file));
@@ -167,6 +168,7 @@ impl Scan<'_> {
 
     fn offer(&mut self, data: &[u8], bytes: u64, at: WalPosition) -> Result<(), WalDamage> {
         let entry = frame::decode_entry(data)?;
+        // An entry with the right index and another term was replaced later, and its successor follows in the file.
         if entry.index() == self.wanted().0 && Some(Term(entry.term())) == self.wanted_term() {
             if self.entries.is_empty() {
                 self.start = WalPosition {

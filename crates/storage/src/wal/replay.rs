@@ -125,10 +125,13 @@ impl WalReplayer {
             let bytes = file.frame_at(offset)?;
             let (record, length) = match frame::read_frame(bytes, 0) {
                 FrameReadResult::Record { record, end } => (record, end),
+                // A file gets its name only after its head is durable, so no crash leaves it this short.
                 FrameReadResult::End if scan.records < 2 => {
                     return Err(file.damaged_at(offset, WalDamage::Head));
                 }
                 FrameReadResult::End => {
+                    // Bytes after the end can come from a torn write whose first sector was lost. The caller decides
+                    // whether they do.
                     scan.damage = (!file.is_zero_from(offset)?).then_some(WalDamage::AfterEnd);
                     return Ok(scan);
                 }
@@ -156,6 +159,8 @@ impl WalReplayer {
                 return Err(file.damaged_at(offset, damage));
             }
             if record.kind == WalRecordType::Crc {
+                // Every file begins with a checksum record, also one of etcd. Only a later one shows that each write
+                // has its own.
                 scan.has_group_markers |= offset > 0;
                 (scan.last_group_offset, scan.last_group_checksum) = (offset, 0);
                 // A snapshot record is committed within its group. If a crash tore the group between the two, the
@@ -220,8 +225,11 @@ impl WalReplayer {
         }
         let next = self.first_index + self.entries.len() as u64;
         if !self.entries.is_empty() && (self.first_index..=next).contains(&index) {
+            // The entry continues the list, or replaces its tail, as after a change of leader.
             self.remove_entries((index - self.first_index) as usize..);
         } else {
+            // After a snapshot from the leader, the log goes on at another index. `finish` checks that a snapshot
+            // covers the gap.
             self.last_index_before_gap = next.saturating_sub(1);
             self.remove_entries(..);
             self.first_index = index;
@@ -323,6 +331,7 @@ impl WalReplayer {
             "the WAL has no committed snapshot record to start replay from",
         ))?;
         let start = LogIndex(snapshot.index.unwrap_or(0));
+        // Entries are missing between the snapshot and the first one that was found.
         if !self.entries.is_empty() && self.first_index > start.0 + 1 {
             let expected_after = LogIndex(self.last_index_before_gap.max(start.0));
             return Err(WalDamage::IndexGap {

@@ -46,13 +46,16 @@ pub(super) fn check_is_torn_tail(
 fn looks_like_torn_write(file: &[u8], offset: usize) -> bool {
     let sector_end = file.len().min(next_sector_boundary(offset));
     let Some((field, body)) = file[offset..].split_first_chunk::<LENGTH_BYTES>() else {
+        // The file ends within the length field, so the write was cut short.
         return true;
     };
     let field = u64::from_le_bytes(*field);
     if field == 0 {
+        // A sector is written whole or not at all. If the length is still zero, the rest of its sector must be too.
         return file[offset..sector_end].iter().all(|byte| *byte == 0);
     }
     let Some(size) = frame::decode_length_field(field) else {
+        // The length field lies within one sector, so a crash cannot leave half of it.
         return false;
     };
     let in_sector = (sector_end - offset - LENGTH_BYTES).min(size);
@@ -62,6 +65,7 @@ fn looks_like_torn_write(file: &[u8], offset: usize) -> bool {
     let record_end = offset.saturating_add(LENGTH_BYTES).saturating_add(size);
     // The file may also end within the record's padding.
     let frame_end = offset.saturating_add(frame::frame_len_for_record(size));
+    // The first sector has arrived, so the write is torn only if a later one has not.
     frame_end > file.len() || contains_zeroed_sector(file, sector_end, record_end)
 }
 

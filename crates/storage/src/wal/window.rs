@@ -98,6 +98,7 @@ impl<F: VfsFile> FileWindow<F> {
         self.start = start;
         let kept = self.buffer.len();
         let wanted = end.max(start + READ_BYTES).min(self.length) - start;
+        // The size may come from a damaged length field, so a failed allocation is an error and not an abort.
         self.buffer.try_reserve_exact(wanted - kept)?;
         self.buffer.resize(wanted, 0);
         let read = self

@@ -37,6 +37,12 @@ impl ReceiveWindow {
 
     /// Releases processed bytes. Returns the WINDOW_UPDATE increment once half the window has been released.
     pub(super) fn release(&mut self, bytes: u32) -> Option<u32> {
+        // `try_consume` refuses a client that sends too much, so only the server can break this, by releasing bytes twice.
+        let unprocessed = self.size - self.available - self.released;
+        assert!(
+            bytes <= unprocessed,
+            "cannot release {bytes} bytes of a receive window that holds {unprocessed}"
+        );
         self.released += bytes;
         if self.released < self.size / 2 {
             return None;
@@ -49,6 +55,15 @@ impl ReceiveWindow {
 #[cfg(test)]
 mod tests {
     use super::ReceiveWindow;
+
+    #[test]
+    #[should_panic = "cannot release 1 bytes"]
+    fn bytes_cannot_be_released_twice() {
+        let mut window = ReceiveWindow::new(100);
+        assert!(window.try_consume(10));
+        window.release(10);
+        window.release(1);
+    }
 
     #[test]
     fn receive_window_is_enforced_and_updates_are_batched() {

@@ -148,6 +148,8 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         };
         let (byte, length, expected) = (head.get_u8(), head.get_u32_le(), head.get_u32_le());
         let (length, limit) = (length as usize, CHUNK_BYTES_MAX);
+        // The length is checked before its bytes are awaited, or a damaged one could make the buffer grow without
+        // limit.
         if length > limit {
             return Err(SnapshotStreamError::Length { length, limit });
         }
@@ -171,6 +173,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         bytes: Bytes,
     ) -> Result<(), ReceiveError> {
         match kind {
+            // The manifest comes last, and never within a segment.
             ChunkKind::Segment | ChunkKind::SegmentEnd if !self.manifest.is_empty() => {
                 Err(SnapshotStreamError::Kind(kind as u8).into())
             }
@@ -196,6 +199,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
 
     fn current_segment_id(&self) -> Result<SegmentId, SnapshotStreamError> {
         let count = self.segments.len();
+        // One more segment would get an ID that belongs to a snapshot at the next index.
         if count as u64 >= SEGMENT_IDS_PER_INDEX {
             let limit = SEGMENT_IDS_PER_INDEX as usize;
             return Err(SnapshotStreamError::Length {
@@ -224,6 +228,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
     fn write_buffered_bytes(&mut self, length: usize) -> Result<(), ReceiveError> {
         let id = self.current_segment_id()?;
         let directory = self.executor.directory();
+        // The stream does not announce its size, so the free space is checked before each write.
         disk_space::check_space_for_snapshot(directory.disk_space()?, length as u64)?;
         let mut file = match self.file.take() {
             Some(file) => file,
@@ -252,6 +257,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         self.offset = 0;
         match self.executor.directory().sync_and_open_segment(id) {
             Ok(segment) => self.segments.push(segment),
+            // The bytes have come from the peer, so the fault lies with the snapshot, and this member need not stop.
             Err(CheckpointFileError::Segment { damage, .. }) => {
                 return Err(SnapshotStreamError::Segment { number, damage }.into());
             }
@@ -282,6 +288,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         let count = self.segments.len() as u64;
         let first = first_snapshot_segment_id(named.0);
         let counted = manifest.next_segment.0.wrapping_sub(first.0);
+        // The receiver numbers and lists the segments itself. The sender's manifest only says how many there are.
         if counted != count || !manifest.segments.is_empty() {
             return Err(SnapshotStreamError::Count {
                 found: count,

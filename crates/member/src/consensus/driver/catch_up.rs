@@ -48,6 +48,7 @@ impl Consensus {
                 && self.retention.is_present(self.now, **id, &self.config)
         });
         let mut found = Vec::from_iter(followers.map(|(id, it)| (*id, it.next_idx, it.matched)));
+        // raft-rs lists the followers in hash order, and the outputs must be the same in every run of the simulator.
         found.sort_unstable();
         found
     }
@@ -77,6 +78,7 @@ impl Consensus {
 
     pub(super) fn on_log_read(&mut self, LogReadResult { ticket, batch }: LogReadResult) {
         let id = ticket.follower.0;
+        // The read took time, and meanwhile this member may have lost its term, or the follower may have been removed.
         if !self.is_leader()
             || ticket.term.0 != self.node.raft.term
             || self.node.raft.prs().get(id).is_none()
@@ -101,6 +103,7 @@ impl Consensus {
             Err(_) if ticket.first.0 <= self.node.store().archive().floor() => {}
             Err(error) => {
                 tracing::warn!(follower = %ticket.follower, error, "cannot read the entries that a follower lacks from the WAL; it will get a snapshot");
+                // A follower whose next entry is no longer in the archive gets a snapshot from raft-rs.
                 self.node.mut_store().release_archive(ticket.first.0);
             }
         }

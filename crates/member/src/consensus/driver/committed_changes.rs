@@ -41,7 +41,7 @@ struct LeaderRemoval {
 }
 
 impl Consensus {
-    /// Takes the commit index at startup for durable.
+    /// The commit index was read from the WAL, so the membership changes up to it need no further write.
     pub(super) fn note_replayed_changes(&mut self) {
         self.changes.last = self.new_changes().last().map_or(0, |it| it.index);
         self.changes.searched = self.node.raft.raft_log.committed;
@@ -102,6 +102,7 @@ impl Consensus {
     pub(super) fn first_held_change(&self) -> Option<LogIndex> {
         let unsaved = self.changes.unsaved.front().map(|(index, _)| *index);
         let removal = self.changes.leader_removal.as_ref().map(|it| it.index);
+        // A leader's own removal is not in `unsaved`. It holds back apply until `release_leader_removal`.
         unsaved.or(removal).map(LogIndex)
     }
 
@@ -113,6 +114,8 @@ impl Consensus {
     pub(super) fn hard_state_to_save(&self) -> raftpb::HardState {
         let mut state = self.node.raft.hard_state();
         if let Some(removal) = &self.changes.leader_removal {
+            // After a restart with this commit index, the member would apply its removal and stop, while the others may
+            // still need it.
             state.commit = removal.index - 1;
         }
         convert::hard_state_to_wire(&state)
@@ -177,13 +180,16 @@ impl Consensus {
         // Later entries may not have reached the WAL.
         hard_state.commit = Some(removal.index);
         self.outputs.push_back(ConsensusOutput::Append(WalAppend {
-            ticket: self.gates.next_ticket(),
+            ticket: self.pending_appends.next_ticket(),
             hard_state: Some(hard_state),
             entries: Vec::new(),
             must_sync: true,
         }));
         let mut last = 0;
-        while let Some(batch) = self.flow.next_batch(Some(LogIndex(removal.index + 1))) {
+        while let Some(batch) = self
+            .commit_queue
+            .next_batch(Some(LogIndex(removal.index + 1)))
+        {
             last = batch.last().map_or(last, raftpb::Entry::index);
             self.outputs.push_back(ConsensusOutput::Commit(batch));
         }
@@ -193,7 +199,9 @@ impl Consensus {
     /// The changes that were committed since the last search.
     fn new_changes(&self) -> impl Iterator<Item = &Entry> {
         let log = &self.node.raft.raft_log;
+        // Entries before the first index are covered by a snapshot, which has their effect in its configuration.
         let first = (self.changes.searched + 1).max(log.first_index());
+        // The newest entries are still with raft-rs, and reach the in-memory log only with the next `Ready`.
         let entry_at = |index: u64| match index.checked_sub(log.unstable.offset) {
             Some(position) => log.unstable.entries.get(position as usize),
             None => log.store.entry(index),

@@ -107,6 +107,8 @@ impl Consensus {
         match own.compare(theirs) {
             Relation::Same => {
                 if kind == MsgHeartbeat {
+                    // A heartbeat with our ID shows that the leader has our history. `detect_lost_entries` bases its
+                    // advice on that.
                     self.proven_peers.insert(from.0);
                 }
                 true
@@ -114,6 +116,8 @@ impl Consensus {
             Relation::Different => {
                 self.report_other_history(from, theirs);
                 let patience = YIELD_AFTER_TIMEOUTS * self.config.election_ticks as u64;
+                // Only a heartbeat shows that the other cluster has a leader. While our own cluster has one, it is not
+                // for this member to give way.
                 if kind == MsgHeartbeat && self.history.leaderless_ticks >= patience {
                     self.halt_for_data_dir_mismatch(DataDirMismatch::OtherCluster { own, theirs });
                 }
@@ -153,6 +157,7 @@ impl Consensus {
         // An unrelated cluster has removed its own member with this ID.
         self.report_other_history(from, theirs);
         if self.node.raft.leader_id == raft::INVALID_ID {
+            // With a leader, this member's own cluster still works, and the notice can be ignored.
             self.halt_for_data_dir_mismatch(DataDirMismatch::OtherCluster { own, theirs });
         }
     }
@@ -172,6 +177,7 @@ impl Consensus {
     pub(super) fn learn_history(&mut self, origin: MessageOrigin) {
         let raft = &self.node.raft;
         if self.halted || origin.term != raft.term {
+            // Raft has ignored a message of an earlier term, so it says nothing about this log.
             return;
         }
         if raft.leader_id == origin.from {
@@ -230,6 +236,7 @@ impl Consensus {
         if first.is_some_and(|entry| self.is_durably_committed(&entry)) {
             self.change_history(HistoryStamp::Known(id));
         } else if let Some(record) = &mut self.history.record {
+            // Another leader may still replace an uncommitted first request, so this ID is neither final nor saved.
             record.stamp = HistoryStamp::Provisional(id);
         }
     }

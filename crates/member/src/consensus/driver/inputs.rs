@@ -28,6 +28,8 @@ fn entry_with(data: Bytes) -> eraftpb::Entry {
 impl Consensus {
     pub(super) fn tick(&mut self) {
         self.now += 1;
+        // A tick of raft-rs may start a campaign, so its timer stands still while this member must not campaign, or may
+        // not know the current voters.
         let knows_voters = self.is_leader() || !self.has_unapplied_change();
         if self.bootstrap_ticket.is_none() && self.may_campaign() && knows_voters {
             self.node.tick();
@@ -45,6 +47,8 @@ impl Consensus {
         self.track_followers();
         self.trim_log();
         self.probe_stalled_followers();
+        // The clients of these reads and proposals have timed out. A proposal that was appended now would take effect
+        // long after its error.
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
         for token in self.reads.expire_reads(self.now, oldest) {
             let reason = RejectReason::NoLeader;
@@ -65,6 +69,7 @@ impl Consensus {
 
     pub(super) fn propose_as_leader(&mut self, data: Bytes) {
         if self.is_leader() {
+            // The term is recorded because the leadership may be lost, and won again, before the queue is flushed.
             let entry = entry_with(data);
             let (proposer, term) = (Proposer::Local(RequestId(0)), Some(self.node.raft.term));
             self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, proposer, entry, term);
@@ -116,6 +121,8 @@ impl Consensus {
         let log = &self.node.raft.raft_log;
         let behind = log.committed.min(log.persisted).saturating_sub(log.applied) > entries_max;
         let full = self.queued.len() >= HELD_PROPOSALS_MAX || self.queued_bytes >= HELD_BYTES_MAX;
+        // While proposals can be submitted, the next poll empties the queue, so its limits apply only while they
+        // cannot.
         if behind || (full && !self.may_propose()) {
             return self.reject_proposal(proposer, RejectReason::TooManyRequests);
         }
@@ -127,13 +134,15 @@ impl Consensus {
         if self.bootstrap_ticket.is_some_and(|birth| birth <= ticket) {
             self.bootstrap_ticket = None;
         }
-        if let Some((batch, messages)) = self.gates.take_persisted(ticket) {
+        if let Some((batch, messages)) = self.pending_appends.take_persisted(ticket) {
             self.disk.on_write_done();
             self.node.on_persist_ready(batch);
             self.outputs
                 .extend(messages.into_iter().map(to_send_output));
         }
         self.release_saved_changes(ticket);
+        // The old state may go only when a restart would begin from the snapshot, which is once its WAL record is
+        // durable.
         while let Some((_, index)) = self.installing.pop_front_if(|(last, _)| *last <= ticket) {
             self.delivered = index;
             self.outputs.push_back(ConsensusOutput::Install(index));
@@ -142,6 +151,7 @@ impl Consensus {
 
     pub(super) fn on_applied(&mut self, index: LogIndex) {
         if index.0 <= self.node.raft.raft_log.applied {
+            // Apply reports the same index again if a slice has completed no entry.
             return;
         }
         assert!(
@@ -149,16 +159,18 @@ impl Consensus {
             "the applied index is beyond the last entry that raft handed over for applying"
         );
         self.node.advance_apply_to(index.0);
-        self.flow.on_applied(index);
+        self.commit_queue.on_applied(index);
         self.node.mut_store().set_applied(index.0);
         self.trim_log();
     }
 
     pub(super) fn on_conf_change_applied(&mut self, index: LogIndex, change: &raftpb::ConfChange) {
         if index <= self.conf_snapshot_index {
+            // A snapshot has overtaken this change, and its configuration already includes the outcome.
             return;
         }
         let result = match convert::conf_change_from_wire(change) {
+            // The change was rejected, or has only updated URLs, so the voters and learners stay the same.
             Ok(None) => return,
             Ok(Some(change)) => self
                 .node
@@ -179,6 +191,8 @@ impl Consensus {
     pub(super) fn on_peer_message(&mut self, message: raftpb::Message) {
         let from = MemberId(message.from());
         if self.bootstrap_ticket.is_some() || self.removed_leader == Some(from) {
+            // This member must promise nothing before its first entries are durable. A removed leader's late heartbeats
+            // would reset the election timer.
             return;
         }
         let sender_history = message.vote().into();
@@ -195,6 +209,7 @@ impl Consensus {
             return;
         }
         if is_link_probe {
+            // A probe is a heartbeat only in form. The rules below would take its sender for a leader.
             return self.on_link_probe(message);
         }
         if !self.enforce_replica_rules(&message) {
@@ -244,6 +259,7 @@ impl Consensus {
         if self.deferred_handover.is_some()
             && self.may_campaign_now()
             && let Some((arrived, message)) = self.deferred_handover.take()
+            // After an election timeout the leader has given up the transfer, and a campaign would only depose it.
             && self.now - arrived < self.config.election_ticks as u64
         {
             self.step_peer_message(message);
@@ -258,6 +274,7 @@ impl Consensus {
         if is_heartbeat_response && self.is_leader() {
             self.retention.on_heartbeat_response(self.now, from.0);
             self.preference.on_heartbeat_response(from);
+            // A follower sets this flag while its disk is slow; see `mark_response`.
             if message.reject {
                 self.on_slow_disk_of(from.0);
             }
@@ -504,7 +521,8 @@ impl Consensus {
     /// is generous. Proposals that arrive during a leadership transfer go to the next leader.
     fn on_forwarded_proposals(&mut self, mut message: eraftpb::Message) {
         let from = MemberId(message.from);
-        // It may have joined another history with the same IDs. No member could apply its request to publish its name.
+        // The sender is not a member, and may have joined another history with the same IDs. No member could apply its
+        // request to publish its name.
         if self.node.raft.prs().get(from.0).is_none() {
             tracing::debug!(%from, "dropped a proposal from a peer that is not a member");
             return;
@@ -513,6 +531,7 @@ impl Consensus {
         let mut proposers =
             refusals::decode_ids(&message.context).map(|id| Proposer::Follower(from, id));
         for mut entry in entries {
+            // The leader assigns the position, whatever the follower has put there.
             (entry.index, entry.term) = (0, 0);
             self.queue_proposal_unless_overloaded(
                 FORWARDED_PENDING_APPLY_ENTRIES_MAX,
@@ -525,6 +544,7 @@ impl Consensus {
 
     pub(super) fn on_forwarding_refused(&mut self, ids: &[u8]) {
         for id in refusals::decode_ids(ids) {
+            // An ID that is not in the list has already been answered or abandoned, and must not get a second reply.
             if self.submitted.remove(id) {
                 self.reject_proposal(Proposer::Local(id), RejectReason::TooManyRequests);
             }
@@ -540,6 +560,8 @@ impl Consensus {
             .and_then(|it| it.metadata.as_ref());
         let index = LogIndex(metadata.map_or(0, raftpb::SnapshotMetadata::index));
         if self.installing.iter().any(|(_, other)| *other == index) {
+            // This snapshot is already being installed, and that will report its outcome. A refusal would discard its
+            // data.
             return;
         }
         match convert::snapshot_message_from_wire(message) {
@@ -566,6 +588,7 @@ impl Consensus {
             ),
         }
         let pending = self.node.snap();
+        // Unless raft-rs has accepted this very snapshot, the caller must learn that it can discard the data.
         if pending.is_none_or(|snapshot| snapshot.get_metadata().index != index.0) {
             self.outputs
                 .push_back(ConsensusOutput::SnapshotRefused(index));
@@ -612,6 +635,7 @@ impl Consensus {
     pub(super) fn fast_forward_election_timer(&mut self) {
         let ticks = self.config.election_ticks - 1;
         let raft = &mut self.node.raft;
+        // A member that already knows a leader must not campaign early, or it would disturb a working cluster.
         if raft.state == StateRole::Follower && raft.leader_id == raft::INVALID_ID {
             raft.election_elapsed = raft.election_elapsed.max(ticks);
         }

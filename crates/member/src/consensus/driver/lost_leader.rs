@@ -40,6 +40,8 @@ impl Consensus {
         let raft = &mut self.node.raft;
         let leader = MemberId(std::mem::replace(&mut raft.leader_id, raft::INVALID_ID));
         if !self.config.pre_vote {
+            // Without pre-votes, an early campaign raises the term, and would depose a leader that has only lost one
+            // connection.
             return;
         }
         let mut voters: Vec<u64> = raft.prs().conf().to_conf_state().voters;
@@ -55,8 +57,10 @@ impl Consensus {
             return;
         };
         let raft = &self.node.raft;
+        // A known leader or a new term means that somebody's campaign has already had its effect.
         let is_needless =
             raft.leader_id != raft::INVALID_ID || Term(raft.term) != fast_election.term;
+        // A member with priority 0 should lead only if no other can, so it lets each of the others try once.
         let holds_back = self.config.leader_priority == 0 && fast_election.is_first_round(self.now);
         if is_needless || fast_election.is_over(self.now) {
             self.fast_election = None;

@@ -35,6 +35,7 @@ impl Consensus {
     /// Whether a follower can take another message.
     pub(super) fn has_room_for(&self, progress: &Progress) -> bool {
         if progress.state != ProgressState::Replicate {
+            // A follower that is being probed takes one message at a time, and one that receives a snapshot takes none.
             return !progress.is_paused();
         }
         let log = self.node.store();
@@ -49,9 +50,11 @@ impl Consensus {
         let followers = self.node.raft.prs().iter().filter_map(|(&id, progress)| {
             let lacks = self.node.store().bytes_after(progress.matched);
             let is_far = id != self.config.member.0 && lacks > self.config.in_flight_bytes_max;
+            // A follower that has just caught up is included once more, to give its window back to raft-rs.
             (is_far || self.is_paced(id)).then_some((id, is_far))
         });
         let mut followers = Vec::from_iter(followers);
+        // raft-rs lists the followers in hash order, and the messages must be the same in every run of the simulator.
         followers.sort_unstable();
         for (id, is_far) in followers {
             self.paces.entry(id).or_default().is_paced = is_far;
@@ -77,6 +80,7 @@ impl Consensus {
 
     fn send_one_append(&mut self, id: u64) {
         let raft = &mut self.node.raft;
+        // raft-rs sends nothing while the window is zero, so the window is opened for this one message.
         raft.adjust_max_inflight_msgs(id, MESSAGES_IN_FLIGHT_MAX);
         raft.send_append(id);
         self.restore_window(id);
@@ -85,6 +89,7 @@ impl Consensus {
     /// Sends entries up to about `last`, for as long as the follower has room and the log has them at hand.
     fn fill_window(&mut self, id: u64, last: u64) {
         let mut previous = 0;
+        // If a send has not moved `next_idx`, raft-rs could not get the entries, and another attempt would fail too.
         while let Some(progress) = self.node.raft.prs().get(id)
             && (previous + 1..=last).contains(&progress.next_idx)
             && self.has_room_for(progress)

@@ -21,7 +21,7 @@ impl Consensus {
     /// Handles a request that has reached the leader.
     pub(super) fn on_read_request(&mut self, mut request: Message) {
         if request.from == self.config.member.0 {
-            // A former leader has passed it back. Its reads have joined another round.
+            // This is our own request, returned by the previous leader. We have already retried its reads, so drop it.
             return;
         }
         if !self.may_request_read_index() {
@@ -48,6 +48,7 @@ impl Consensus {
 
     pub(super) fn serve_early_read_requests(&mut self) {
         if !self.is_leader() {
+            // Only a leader can answer these. Their senders ask again when they learn of the next one.
             self.peer_reads.early.clear();
         }
         while self.may_request_read_index()
@@ -66,6 +67,12 @@ impl Consensus {
     }
 
     fn respond_with_read_index(&mut self, mut request: Message) {
+        // Before its first commit, a leader's commit index may be lower than that of its predecessor. A read at that index
+        // could miss an acknowledged write.
+        assert!(
+            self.is_leader() && self.node.raft.commit_to_current_term(),
+            "only a leader that has committed an entry of its own term may give out a read index"
+        );
         let mut response = Message {
             from: self.config.member.0,
             to: request.from,

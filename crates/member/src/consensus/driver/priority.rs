@@ -20,6 +20,7 @@ impl Consensus {
         let leader = MemberId(self.node.raft.leader_id);
         let is_new = leader.0 != raft::INVALID_ID && self.preference.on_leader(leader);
         let is_round_over = self.now.is_multiple_of(self.config.election_ticks as u64);
+        // A new leader is told at once, because it knows nothing of the announcements to its predecessor.
         if is_new || is_round_over {
             self.announce_priority(leader);
         }
@@ -58,6 +59,7 @@ impl Consensus {
         if self.node.raft.term <= probe.term || self.first_start.is_some() {
             return;
         }
+        // Only the leader may ask this member to probe others. Any other probe is merely answered.
         if probe.from == self.node.raft.leader_id {
             let members = self.node.raft.prs().iter().map(|(id, _)| MemberId(*id));
             let listed =
@@ -87,6 +89,8 @@ impl Consensus {
     }
 
     fn announce_priority(&mut self, leader: MemberId) {
+        // The leader assumes the default priority, so silence says the same, unless this member has diverged and must
+        // say 0.
         let has_news = self.config.leader_priority != LEADER_PRIORITY_DEFAULT || self.has_diverged;
         if !has_news || leader.0 == raft::INVALID_ID || self.is_leader() {
             return;

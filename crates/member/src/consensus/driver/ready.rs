@@ -41,6 +41,8 @@ impl Consensus {
                 && let Some((_, proposal)) = self.queued.pop_front()
             {
                 bytes += proposal.size_bytes();
+                // The leader decided on this proposal from its own state, such as a lease's deadline, which means
+                // nothing in another term.
                 if proposal.required_term.is_some() && proposal.required_term != leader_term {
                     continue;
                 }
@@ -52,6 +54,7 @@ impl Consensus {
             }
             self.queued_bytes -= bytes;
             if entries.is_empty() {
+                // All of these proposals were dropped above, and raft-rs panics on a proposal message without entries.
                 continue;
             }
             let result = self.submit_proposals(&proposers, entries, bytes);
@@ -74,6 +77,7 @@ impl Consensus {
     }
 
     fn track_submission(&mut self, id: RequestId) {
+        // No client waits for the ID 0, and a sole voter has no other leader with which a proposal could be lost.
         if id != RequestId(0) && !self.leadership.alone {
             let expiry = self.now + self.config.request_timeout_ticks;
             self.submitted.insert(id, Term(self.node.raft.term), expiry);
@@ -87,6 +91,8 @@ impl Consensus {
         bytes: usize,
     ) -> Result<(), RejectReason> {
         let unapplied = self.unapplied_bytes();
+        // With nothing unapplied, a batch passes whatever its size, or one that exceeds the limit could never be
+        // written.
         if unapplied > 0 && unapplied + bytes as u64 > self.config.unapplied_bytes_max {
             return Err(RejectReason::TooManyRequests);
         }
@@ -97,6 +103,7 @@ impl Consensus {
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
         if !self.is_leader() {
+            // An overloaded leader uses these IDs to say which proposals it has refused; see `refusals`.
             message.context = refusals::encode_ids(proposers.iter().map(|it| it.local_id()));
         }
         // All other reasons for raft-rs to drop a proposal were ruled out earlier.
@@ -113,7 +120,7 @@ impl Consensus {
         } else {
             0
         };
-        in_raft as u64 + self.flow.bytes()
+        in_raft as u64 + self.commit_queue.bytes()
     }
 
     pub(super) fn request_read_index_for_pending_reads(&mut self) {
@@ -128,7 +135,9 @@ impl Consensus {
 
     /// Returns whether the `Ready` contained anything besides committed entries.
     pub(super) fn process_ready(&mut self) -> bool {
-        let credit = if self.flow.has_apply_backlog() {
+        // While apply is behind, raft-rs hands over as little as it can, so that the backlog is not copied into the
+        // queue.
+        let credit = if self.commit_queue.has_apply_backlog() {
             0
         } else {
             self.config.apply_credit_bytes / READIES_PER_CREDIT
@@ -140,13 +149,14 @@ impl Consensus {
         if let Some(last) = committed.last() {
             self.delivered = LogIndex(last.index);
         }
-        self.flow
+        self.commit_queue
             .push(committed.into_iter().map(convert::entry_to_wire));
         let snapshot = self.start_snapshot_install(&ready);
         let mut progress = self.append_to_wal(&mut ready);
         if let Some(index) = snapshot {
             // raft-rs persists a `Ready` as a unit, so the snapshot waits for its last write.
-            self.installing.push_back((self.gates.last_ticket(), index));
+            self.installing
+                .push_back((self.pending_appends.last_ticket(), index));
         }
         let mut messages = ready.take_messages();
         merge_appends(&mut messages, self.config.message_bytes_max);
@@ -185,7 +195,8 @@ impl Consensus {
         }
         let batch = ready.number();
         self.node.advance_append_async(ready);
-        if self.gates.is_empty() {
+        if self.pending_appends.is_empty() {
+            // No write is pending, so no report from the WAL will come for this `Ready`.
             self.node.on_persist_ready(batch);
         }
         progress
@@ -197,7 +208,7 @@ impl Consensus {
         if let Some(snapshot) = self.checkpointed.take() {
             let hard_state = self.hard_state_to_save();
             let record = SnapshotRecord {
-                ticket: self.gates.next_ticket(),
+                ticket: self.pending_appends.next_ticket(),
                 snapshot,
                 hard_state,
                 received: false,
@@ -212,18 +223,19 @@ impl Consensus {
         let snapshot = ready.snapshot();
         let metadata = snapshot.get_metadata();
         if metadata.index == 0 {
+            // raft-rs marks a `Ready` without a snapshot by the index 0.
             return None;
         }
         let index = LogIndex(metadata.index);
         self.node.mut_store().reset_to_snapshot(metadata);
-        self.flow.clear();
+        self.commit_queue.clear();
         self.shortage.on_snapshot();
         self.conf_snapshot_index = index;
         // Later entries may be committed too, but they follow this record and a torn write could lose them.
         let mut hard_state = convert::hard_state_to_wire(&self.node.raft.hard_state());
         hard_state.commit = Some(index.0);
         let record = SnapshotRecord {
-            ticket: self.gates.next_ticket(),
+            ticket: self.pending_appends.next_ticket(),
             snapshot: convert::snapshot_to_wal_record(snapshot),
             hard_state,
             received: true,
@@ -240,11 +252,13 @@ impl Consensus {
         // A snapshot advances the commit index, so a write always follows it.
         let progress = ready.hs().is_some() || !entries.is_empty();
         if progress {
-            let ticket = self.gates.next_ticket();
+            let ticket = self.pending_appends.next_ticket();
             let must_sync = self.note_committed_changes(ticket) || ready.must_sync();
             let hard_state = ready.hs().map(|_| self.hard_state_to_save());
             if must_sync {
-                self.gates.push(ticket, ready.number());
+                // Only a synced write holds messages back. A new commit index alone may be lost, because the leader
+                // announces it again.
+                self.pending_appends.push(ticket, ready.number());
             }
             let entries = entries.into_iter().map(convert::entry_to_wire).collect();
             self.outputs.push_back(ConsensusOutput::Append(WalAppend {
@@ -266,7 +280,10 @@ impl Consensus {
         let out = |message| to_send_output(convert::message_to_wire(message));
         self.outputs.extend(sendable.into_iter().map(out));
         let gated = gated.into_iter().map(convert::message_to_wire).collect();
-        if let Some(sendable) = self.gates.defer_until_durable(ready.number(), gated) {
+        if let Some(sendable) = self
+            .pending_appends
+            .defer_until_durable(ready.number(), gated)
+        {
             self.outputs
                 .extend(sendable.into_iter().map(to_send_output));
         }

@@ -62,6 +62,7 @@ impl Consensus {
         let raft = &mut self.node.raft;
         raft.become_follower(raft.term, raft::INVALID_ID);
         self.halted = true;
+        // Messages that are still queued were made as a member, and may be votes or acknowledgements.
         self.outputs
             .retain(|output| !matches!(output, ConsensusOutput::Send(_)));
         self.report_leadership_change();

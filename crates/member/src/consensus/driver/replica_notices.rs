@@ -33,6 +33,8 @@ impl Consensus {
 
     pub(super) fn announce_replica_if_due(&mut self) {
         let interval = self.config.election_ticks as u64;
+        // While the log is replayed, the configuration is an old one, in which this member may only seem to be a
+        // learner.
         if !self.is_replica() || self.starting || !self.now.is_multiple_of(interval) {
             return;
         }
@@ -74,6 +76,8 @@ impl Consensus {
         self.leader_support
             .on_unconfirmed_leader(self.now, self.config.election_ticks as u64);
         if self.leader_support.state() == ReplicaState::Unconfirmed {
+            // A replica that was never confirmed has no clients yet, so it may follow any leader, like an ordinary
+            // learner.
             return true;
         }
         // Requests then wait for the confirmation, instead of being lost with the former leader.
@@ -86,6 +90,8 @@ impl Consensus {
         match notice {
             Notice::Announcement => {
                 self.record_replica(from);
+                // A confirmation holds for a term, so it must wait until a crash can no longer make this leader repeat
+                // that term.
                 if self.is_leader() && !self.may_repeat_term() {
                     self.term_with_replicas = Some(current);
                     // Readers must stop skipping the read index before the confirmation leaves.
@@ -104,6 +110,7 @@ impl Consensus {
     }
 
     fn record_replica(&mut self, id: MemberId) {
+        // Only members are recorded, so that strangers cannot make the set grow.
         if self.node.raft.prs().get(id.0).is_some() {
             self.announced_replicas.insert(id);
         }

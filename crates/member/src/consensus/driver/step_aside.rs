@@ -54,7 +54,10 @@ impl Consensus {
         status.persisted = self
             .saved_through()
             .map_or(status.persisted, |it| it.min(status.persisted));
-        match self.disk.tick(self.now, &status, !self.gates.is_empty()) {
+        match self
+            .disk
+            .tick(self.now, &status, !self.pending_appends.is_empty())
+        {
             Some(DiskAction::AppendWitness) if self.is_leader() => self.append_witness(),
             // A learner must cost the voters nothing, so it waits for their next write.
             Some(DiskAction::AppendWitness) if !self.node.raft.promotable() => {}
@@ -107,6 +110,7 @@ impl Consensus {
         let last = LogIndex(raft.raft_log.last_index());
         let last = self.is_leader().then_some(last);
         let overdue = self.link.tick(now, last, &self.config);
+        // An overdue entry that is committed has reached a quorum, so writes still succeed.
         let Some(overdue) = overdue.filter(|it| it.0 > raft.raft_log.committed) else {
             return;
         };
@@ -115,10 +119,11 @@ impl Consensus {
                 && !self.link.had_trouble(it.member)
                 && self.retention.is_present(now, it.member.0, &self.config)
         }));
+        // Another leader helps only if the starved followers can elect one and commit without this member.
         if !(raft.prs()).has_quorum(&starved.iter().map(|it| it.member.0).collect()) {
             return;
         }
-        // Only the longest of their logs gets all their votes.
+        // A voter rejects a candidate whose log is shorter than its own, so pick a follower with the longest log.
         let longest = starved.iter().map(|it| it.matched).max();
         starved.retain(|it| Some(it.matched) == longest);
         let is_fit = |_: &Self, id| starved.iter().any(|it| it.member == id);
@@ -132,6 +137,7 @@ impl Consensus {
 
     pub(super) fn on_shortage_of_peer(&mut self, peer: MemberId, notice: ShortageNotice) {
         if self.node.raft.prs().get(peer.0).is_none() {
+            // The notice comes from a stranger or a removed member, which must not be able to hold writes.
             return;
         }
         self.shortage.on_notice(self.now, peer, notice);
@@ -139,7 +145,7 @@ impl Consensus {
         self.offer_snapshot(peer);
     }
 
-    /// The log would fill the peer with data that has been deleted since.
+    /// Sends a full peer a snapshot, because replaying the log would make it store keys that were deleted later.
     fn offer_snapshot(&mut self, peer: MemberId) {
         let applied = self.node.raft.raft_log.applied;
         if self.leadership.settled
@@ -180,6 +186,7 @@ impl Consensus {
         let Some(limit) = self.shortage.acknowledges_through() else {
             return;
         };
+        // Acknowledging a committed entry cannot help a quorum to form, so it does not spoil the trial.
         let limit = limit.max(self.node.raft.raft_log.committed);
         if self.shortage.is_silent() {
             messages.retain(|it| it.msg_type != MessageType::MsgHeartbeatResponse);

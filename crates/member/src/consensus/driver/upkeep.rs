@@ -41,7 +41,7 @@ impl Consensus {
             self.node.mut_store().trim_to_bytes(bytes_max);
         }
         self.node.mut_store().shrink_to_fit();
-        self.flow.shrink_to_fit();
+        self.commit_queue.shrink_to_fit();
     }
 
     /// While set, the log in memory is short, even if followers then need a snapshot.
@@ -55,6 +55,7 @@ impl Consensus {
         let applied = self.node.raft.raft_log.applied;
         let trimmed = self.node.store().trimmed_index();
         let keep = self.config.catch_up_entries;
+        // Trimming waits until a whole interval of entries has gathered, so that its cost is spread over many writes.
         let entries_max = self.config.snapshot_count.max(keep).saturating_add(keep);
         if applied.saturating_sub(trimmed) >= entries_max {
             self.track_followers();
@@ -69,6 +70,7 @@ impl Consensus {
         } else {
             self.config.catch_up_bytes_max
         };
+        // The limit in bytes holds even if a follower needs the entries, because it can get them from the WAL.
         self.node.mut_store().trim_to_bytes(bytes_max);
     }
 }

@@ -28,6 +28,7 @@ impl CoreThread {
         elapsed: Duration,
     ) {
         self.note_log_positions(machine, started + elapsed);
+        // Each connection is woken once for all its replies of this step.
         completion::with_deferred_wakeups(|| self.dispatch_outputs(started, elapsed));
         match machine {
             MemberComponent::Apply => self.recorder.record_step(&mut self.core),
@@ -43,6 +44,7 @@ impl CoreThread {
             );
         }
         if machine == MemberComponent::Apply {
+            // An entry that is applied in slices counts as one request, so its time is judged after the last slice.
             self.sliced_entry_time += elapsed;
             if !self.core.applied_state().is_mid_entry() {
                 let took = std::mem::take(&mut self.sliced_entry_time);
@@ -76,6 +78,7 @@ impl CoreThread {
                 core::CoreOutput::RepliesLost => self.fail_proposals_predating_snapshot(),
                 core::CoreOutput::ReadReady(tokens) => {
                     for token in tokens {
+                        // The read may have timed out, or be a health check that was answered early.
                         if let Some(waiter) = self.reads.take(token) {
                             waiter(Ok(()));
                         }
@@ -133,6 +136,7 @@ impl CoreThread {
             }
         }
         if self.stop_after_removal_at.is_some() {
+            // A removed member gets no more commits, so its clients should try another member at once.
             self.fail_pending_requests_as_stopped();
         }
     }
@@ -155,8 +159,10 @@ impl CoreThread {
             &result,
             self.sliced_entry_time + elapsed,
         );
+        // The request has timed out or was abandoned, and its client already has an error.
         let Some(pending) = pending else { return };
         let result = match result {
+            // Consensus only knows that it found no leader in time. etcd's errors also name the likely cause.
             Err(RequestError::Timeout) => Err(self.timeout_error(pending.received_at)),
             result => result,
         };
@@ -173,6 +179,7 @@ impl CoreThread {
         }
         match pending.waiter {
             ProposalWaiter::Client(reply) => match result {
+                // Large ranges are read and encoded on another thread, so that they do not delay the next entries.
                 Ok(response) if response.has_pending_reads() => {
                     let published = Arc::clone(&self.published);
                     reply.compute_and_send_in_pool(response.pending_read_memory(), move || {
@@ -196,6 +203,7 @@ impl CoreThread {
         self.published.set_leadership(&leadership);
         self.published.refuse_watches_while_cut_off();
         measure::update_replica_gauges(self.published.metrics(), &self.core);
+        // A member with read replicas, or one that is not a settled leader, counts as having peers too.
         self.has_no_peers = leadership.alone;
         measure::update_leader_gauges(
             self.published.metrics(),
@@ -304,6 +312,7 @@ impl CoreThread {
         let forwarded = message.context.as_ref().filter(|_| is_proposal).cloned();
         let sent = self.links.send(message);
         if let (None, Some(context)) = (&sent, forwarded) {
+            // The leader has never seen these proposals, so their clients can be refused at once and may safely retry.
             self.core.input(core::CoreInput::NotForwarded(context));
         }
         match (sent, &mut self.inline_outputs) {
@@ -311,6 +320,7 @@ impl CoreThread {
             (None, _) if self.unreachable.insert(to) => {
                 self.core.input(core::CoreInput::Unreachable(to));
             }
+            // Dropping the pending flush wakes the stream's task, which writes the message.
             _ => {}
         }
     }
@@ -338,10 +348,11 @@ fn lease_response_token(response: &lease::LeaseOutput) -> lease::LeaseRequestTok
         lease::LeaseOutput::KeptAlive { token, .. }
         | lease::LeaseOutput::TimeToLive { token, .. }
         | lease::LeaseOutput::NotPrimary(token) => *token,
-        // The router turns these lease outputs into proposals and reads.
         lease::LeaseOutput::Confirm(_)
         | lease::LeaseOutput::Revoke(_)
         | lease::LeaseOutput::CheckpointTtls(_)
-        | lease::LeaseOutput::ClearCheckpoint(_) => lease::LeaseRequestToken(0),
+        | lease::LeaseOutput::ClearCheckpoint(_) => {
+            unreachable!("the router must turn this lease output into a proposal or a read")
+        }
     }
 }

@@ -31,6 +31,7 @@ impl CoreThread {
                 self.published.set_write_deadline(None);
                 let took = self.clock.now().since(started);
                 if took > self.settings.tick {
+                    // No keep-alive was taken during the write, so its time must not count against the leases.
                     self.core.input(CoreInput::Blocked(took));
                 }
                 match result {

@@ -131,6 +131,8 @@ impl SnapshotInstaller {
     ) -> SnapshotRejection {
         let text = format_error_chain(error);
         if error.is_out_of_space() {
+            // A full disk leaves the current checkpoint intact, so the member goes on, and the sender tries again
+            // later.
             return SnapshotRejection::NoSpace(text);
         }
         if error.is_fatal_disk_error() {

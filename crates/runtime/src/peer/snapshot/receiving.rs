@@ -177,6 +177,7 @@ async fn read_leading_raft_message(
     let mut buffer = BytesMut::new();
     fill_to(&mut buffer, size_of::<u64>(), body).await?;
     let length = buffer.get_u64();
+    // The length comes from the peer, so it is checked before that many bytes are buffered.
     if length > RAFT_MESSAGE_BYTES_MAX {
         return Err("rafthttp: error limit exceeded".to_owned());
     }
@@ -223,6 +224,7 @@ async fn receive_and_install_database(
         let installed = installer.install_from_database(&path, message);
         drop(file);
         if installed == Ok(true) {
+            // The core now owns the files, and another snapshot must not replace them before it is done.
             permit.hold_slot_until_installed();
         }
         installed

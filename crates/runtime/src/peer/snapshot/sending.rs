@@ -80,6 +80,7 @@ async fn wait_for_transfer_timeout(mut progress: watch::Receiver<bool>) {
             Err(_) => return,
         }
     }
+    // The whole body is sent, and the peer answers only once it has made the snapshot durable.
     sleep(INSTALL_TIMEOUT).await;
 }
 
@@ -247,6 +248,7 @@ fn parse_format_response(status: u16, text: &[u8]) -> SnapshotFormat {
     let newest = newest.and_then(|text| text.trim().parse::<u32>().ok());
     match newest {
         Some(newest) if status == 200 && newest >= stream::FORM => SnapshotFormat::Files,
+        // A peer that runs etcd does not know the path, and every peer reads etcd's database file.
         _ => SnapshotFormat::Database,
     }
 }
@@ -285,6 +287,7 @@ fn stream_snapshot_as_database_file(
 ) -> Result<u64, BackendError> {
     let mut sizing = BackendSizer::new(snapshot);
     while sizing.step(SIZING_PAIRS)? {
+        // Sizing sends nothing, so only this check notices that the transfer has been given up.
         if out.chunks.is_closed() {
             return Ok(0);
         }
