@@ -345,6 +345,9 @@ impl Core {
     }
 
     /// Queues an input for its state machine.
+    ///
+    /// # Panics
+    /// If the highest bit of a read token is set.
     pub fn input(&mut self, input: CoreInput) {
         let consensus = match input {
             CoreInput::Tick => {

@@ -21,15 +21,17 @@ struct Checkout(TempDir);
 
 impl Checkout {
     fn new() -> Self {
-        let checkout = Self(TempDir::new().unwrap());
+        let checkout = Self(TempDir::new().expect("a temporary folder"));
         for directory in [".ci", "bin", "caller", "tmp", "target/quick"] {
-            fs::create_dir_all(checkout.path(directory)).unwrap();
+            fs::create_dir_all(checkout.path(directory)).expect("a folder");
         }
-        let link = |target: &Path, name| symlink(target, checkout.path(name)).unwrap();
+        let link = |target: &Path, name| symlink(target, checkout.path(name)).expect("a link");
         for name in ["run", "xtask", ".ci/run"] {
             link(&Path::new(REPOSITORY).join(name), name);
         }
-        let etcd = ServerUnderTest::Kvorum.etcd_binary().unwrap();
+        let etcd = ServerUnderTest::Kvorum
+            .etcd_binary()
+            .expect("Kvorum is built");
         link(&etcd, "target/quick/etcd");
         link(&kvorum_etcdctl_binary(), "target/quick/etcdctl");
         checkout.write_script("bin/cargo", "");
@@ -41,12 +43,13 @@ impl Checkout {
     }
 
     fn write_script(&self, name: &str, body: &str) {
-        fs::write(self.path(name), format!("#!/bin/sh\n{body}\n")).unwrap();
-        fs::set_permissions(self.path(name), Permissions::from_mode(0o755)).unwrap();
+        fs::write(self.path(name), format!("#!/bin/sh\n{body}\n")).expect("the script is written");
+        fs::set_permissions(self.path(name), Permissions::from_mode(0o755))
+            .expect("the mode is set");
     }
 
     fn command(&self, script: &str, arguments: &[&str]) -> Command {
-        let path = std::env::var("PATH").unwrap();
+        let path = std::env::var("PATH").expect("PATH is set");
         let mut command = Command::new(self.path(script));
         command
             .args(arguments)
@@ -79,7 +82,12 @@ impl Checkout {
         for pid in pids {
             assert!(!Path::new("/proc").join(pid).exists(), "{pid}: {output}");
         }
-        assert_eq!(fs::read_dir(self.path("tmp")).unwrap().count(), 0);
+        assert_eq!(
+            fs::read_dir(self.path("tmp"))
+                .expect("the folder is readable")
+                .count(),
+            0
+        );
     }
 }
 

@@ -194,7 +194,7 @@ impl WriteAheadLog {
     ///
     /// # Panics
     ///
-    /// If tickets do not ascend or an index is skipped.
+    /// If tickets do not ascend, an index is skipped, or an entry replaces a committed one.
     pub fn append(&mut self, append: WalAppend) {
         let WalAppend {
             ticket,
