@@ -18,7 +18,6 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::error::Error;
-use crate::trust::tls_error;
 
 /// TLS options. The default trusts the system's root certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -138,6 +137,10 @@ impl Tls {
         ServerName::try_from(bare.to_owned())
             .map_err(|_| format!("{bare:?} is not a valid TLS server name"))
     }
+}
+
+fn tls_error(error: impl ToString) -> Error {
+    Error::Tls(error.to_string())
 }
 
 #[cfg(test)]

@@ -37,13 +37,6 @@ pub fn trim_quotes_and_whitespace(text: &str) -> &str {
     })
 }
 
-/// Former name of [`trim_quotes_and_whitespace`].
-#[deprecated(note = "renamed to `trim_quotes_and_whitespace`")]
-#[must_use]
-pub fn bare(text: &str) -> &str {
-    trim_quotes_and_whitespace(text)
-}
-
 /// Strips the brackets of `["a","b"]`, but not those of `[::1]:1,[::1]`.
 fn strip_json_array_brackets(text: &str) -> &str {
     let inner = text.trim().strip_prefix('[');

@@ -18,6 +18,5 @@ mod own_restart;
 mod own_snapshot;
 mod own_terminal;
 mod proxies;
-mod released_api;
 mod runbooks;
 mod tools_io;

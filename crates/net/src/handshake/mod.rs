@@ -15,8 +15,7 @@ pub use accept::{AcceptError, Accepted, Acceptor, ServerStream};
 pub use connect::{ClientStream, Connector, ReadFailure};
 pub use filtered::{Filtered, ReadFilter};
 pub use server_name::{ServerNameFilter, fuzz_client_hello};
-pub use signature::{verify_tls12_signature, verify_tls13_signature};
-pub use verifier::{AllowedCertNames, Trust, to_rustls_error};
+pub use verifier::{AllowedCertNames, Trust};
 
 use std::sync::Arc;
 

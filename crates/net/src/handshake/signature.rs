@@ -14,7 +14,7 @@ use crate::x509::Certificate;
 ///
 /// # Errors
 /// The key of `certificate` has not made it with one of `algorithms`.
-pub fn verify_tls12_signature(
+pub(super) fn verify_tls12_signature(
     message: &[u8],
     certificate: &[u8],
     signed: &DigitallySignedStruct,
@@ -41,7 +41,7 @@ pub fn verify_tls12_signature(
 ///
 /// # Errors
 /// The key of `certificate` has not made it with one of `algorithms`.
-pub fn verify_tls13_signature(
+pub(super) fn verify_tls13_signature(
     message: &[u8],
     certificate: &[u8],
     signed: &DigitallySignedStruct,

@@ -234,7 +234,7 @@ impl Verifier {
 }
 
 /// Converts a refusal to the error that the verifiers of `rustls` have for it.
-pub fn to_rustls_error(refusal: Refusal) -> Error {
+fn to_rustls_error(refusal: Refusal) -> Error {
     Error::InvalidCertificate(match refusal.kind {
         RefusalKind::Malformed => CertificateError::BadEncoding,
         RefusalKind::UnknownIssuer | RefusalKind::BadIssuer => CertificateError::UnknownIssuer,

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvorum_client::trust;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::server::create_temp_dir;
+use kvorum_net::files::read_certificates;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -54,9 +54,8 @@ pub(crate) fn issue_certificate(
 
 /// Whether the server answers a client that presents `chain` and signs with the key of `signer`.
 fn server_accepts_chain(folder: &Path, port: u16, chain: &[&str], signer: &str) -> bool {
-    let read = |name| {
-        trust::load_certificates(&folder.join(format!("{name}.pem"))).expect("a certificate")
-    };
+    let read =
+        |name| read_certificates(&folder.join(format!("{name}.pem"))).expect("a certificate");
     let key = PrivateKeyDer::from_pem_file(folder.join(format!("{signer}.key"))).expect("a key");
     let key = default_provider()
         .key_provider

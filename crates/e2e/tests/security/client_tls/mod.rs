@@ -14,7 +14,6 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_client::trust;
 use kvorum_e2e::certificates::TestCa;
 use kvorum_e2e::grpc::block_on;
 use kvorum_e2e::on_each_server;
@@ -22,6 +21,7 @@ use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
 use kvorum_e2e::warnings::{self, causes};
+use kvorum_net::handshake::Trust;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -341,7 +341,7 @@ fn auto_tls_creates_a_certificate(subject: ServerUnderTest) {
         .with_safe_default_protocol_versions()
         .expect("versions")
         .dangerous()
-        .with_custom_certificate_verifier(trust::accept_any_server_verifier(provider))
+        .with_custom_certificate_verifier(Trust::everyone().shared_verifier(&provider))
         .with_no_client_auth();
     let stream = block_on(connect_tls(config, server.port())).expect("a handshake");
     let presented = stream.get_ref().1.peer_certificates();
