@@ -11,8 +11,8 @@ use crate::installer::build_cached;
 use crate::process::{run, run_verbose};
 use crate::root;
 
-/// The release 0.3.0.
-const COMMIT: &str = "a9dc22d1c3ec68619cab3dd697e8721542cc885d";
+/// The release 0.4.0.
+const COMMIT: &str = "781883dba040c05f9249092a530c79bca35d56be";
 
 /// Builds `target/previous-release/etcd`, unless `KVORUM_ETCD_RELEASED` gives the tests another binary.
 pub(crate) fn build() -> Result<()> {

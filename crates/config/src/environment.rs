@@ -213,7 +213,9 @@ fn is_known_variable(variable: &str) -> bool {
 fn is_near_own_variable(variable: &str, expected: &str) -> bool {
     let without_prefix = expected.trim_start_matches(PREFIX);
     let is_near = spelling::is_within_typos(variable, expected, 2)
-        || spelling::eq_ignoring_case_and_separators(variable, without_prefix);
+        || spelling::eq_ignoring_case_and_separators(variable, without_prefix)
+        // A word too many, such as `EXPERIMENTAL_`, must not quietly turn a setting off.
+        || variable.starts_with(PREFIX) && variable.ends_with(without_prefix);
     // The search of all flags comes last: Kubernetes may set thousands of variables.
     is_near && !is_known_variable(variable)
 }

@@ -1,4 +1,4 @@
-//! Every name that a setting is accepted under: its current name, and those of etcd 3.4 to 3.6 and of Kvorum 0.1.0.
+//! Every name that a setting is accepted under: its current name, and those of etcd 3.4 to 3.6.
 //!
 //! An old name works as a flag, a variable and a key of the configuration file. If the current name is set too,
 //! it wins. Refusing both, as etcd 3.6 does, would stop members whose environment serves several releases, each of
@@ -17,7 +17,7 @@ use super::value::FlagValueType;
 
 /// Old names, each with the flag that takes the same values.
 #[rustfmt::skip]
-const RENAMED: [(&str, &str); 25] = [
+const RENAMED: [(&str, &str); 20] = [
     ("experimental-backend-bbolt-freelist-type", "backend-bbolt-freelist-type"),
     ("experimental-bootstrap-defrag-threshold-megabytes", "bootstrap-defrag-threshold-megabytes"),
     ("experimental-compact-hash-check-time", "compact-hash-check-time"),
@@ -30,11 +30,6 @@ const RENAMED: [(&str, &str); 25] = [
     ("experimental-distributed-tracing-service-name", "distributed-tracing-service-name"),
     ("experimental-downgrade-check-time", "downgrade-check-time"),
     ("experimental-enable-distributed-tracing", "enable-distributed-tracing"),
-    ("experimental-kvorum-checkpoint-pause", "kvorum-checkpoint-pause"),
-    ("experimental-kvorum-dashboard", "kvorum-dashboard"),
-    ("experimental-kvorum-digest", "kvorum-digest"),
-    ("experimental-kvorum-promote-learners", "kvorum-promote-learners"),
-    ("experimental-kvorum-scrub-pause", "kvorum-scrub-pause"),
     ("experimental-memory-mlock", "memory-mlock"),
     ("experimental-peer-skip-client-san-verification", "peer-skip-client-san-verification"),
     // etcd spells the configuration key differently from the flag.

@@ -200,7 +200,6 @@ impl Drop for BackgroundProcess {
 fn start_log_check(command: &Command) -> Option<LogCheck> {
     let check = LogCheck::for_command(command);
     if runs_previous_release(command) {
-        warnings::allow(causes::PREVIOUS_RELEASE);
         return None;
     }
     Some(check)

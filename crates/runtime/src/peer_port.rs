@@ -52,7 +52,6 @@ pub const ROUTES: &[&str] = &[
     "/downgrade/enabled",
     "/kvorum/join",
     "/kvorum/leases",
-    "/kvorum/memory-full",
     "/kvorum/shortage",
     "/kvorum/snapshot",
     "/kvorum/state",
@@ -151,7 +150,7 @@ impl PeerPortHandler {
                 peer::restore::respond(&request, &report)
             }
             "/version" => self.common.handle(request).await,
-            shortage_notices::PATH | shortage_notices::MEMORY_FULL_PATH => {
+            shortage_notices::PATH => {
                 shortage_notices::handle_notice(links, &request, body).await?
             }
             peer::state::PATH => {

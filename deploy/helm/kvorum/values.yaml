@@ -15,7 +15,7 @@ image:
 # The number of members. 0 stops the cluster and keeps its members.
 replicas: 3
 # "automatic": the members follow the pods. "manual": you run `etcdctl member add` and `member remove`.
-# Defaults to automatic, unless image.tag names Kvorum 0.1.
+# Defaults to automatic.
 membership: ""
 # "existing" never creates a cluster. With manual membership, set it before an empty pod joins.
 initialClusterState: new

@@ -28,7 +28,6 @@ const GROUPS: &[&[&str]] = &[
         "founders",
         "backup",
         "leftovers",
-        "first-chart",
         "quorum",
         "previous-chart",
         "bitnami",

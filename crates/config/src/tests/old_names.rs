@@ -8,7 +8,7 @@ use crate::{FeatureGate, ParsedConfig, flags, names};
 
 /// Each old name with a value for the command line, the same value in YAML, and the equivalent current flag.
 #[rustfmt::skip]
-const CASES: [(&str, &str, &str, &str); 32] = [
+const CASES: [(&str, &str, &str, &str); 27] = [
     ("debug", "true", "yes", "log-level=debug"),
     ("experimental-backend-bbolt-freelist-type", "array", "array", "backend-bbolt-freelist-type=array"),
     ("experimental-bootstrap-defrag-threshold-megabytes", "7", "7", "bootstrap-defrag-threshold-megabytes=7"),
@@ -26,11 +26,6 @@ const CASES: [(&str, &str, &str, &str); 32] = [
     ("experimental-enable-lease-checkpoint", "true", "true", "feature-gates=LeaseCheckpoint=true"),
     ("experimental-enable-lease-checkpoint-persist", "false", "false", "feature-gates=LeaseCheckpointPersist=false"),
     ("experimental-initial-corrupt-check", "true", "true", "feature-gates=InitialCorruptCheck=true"),
-    ("experimental-kvorum-checkpoint-pause", "7s", "7e9", "kvorum-checkpoint-pause=7s"),
-    ("experimental-kvorum-dashboard", "off", "'off'", "kvorum-dashboard=off"),
-    ("experimental-kvorum-digest", "false", "false", "kvorum-digest=false"),
-    ("experimental-kvorum-promote-learners", "true", "true", "kvorum-promote-learners"),
-    ("experimental-kvorum-scrub-pause", "7s", "7e9", "kvorum-scrub-pause=7s"),
     ("experimental-memory-mlock", "true", "true", "memory-mlock"),
     ("experimental-peer-skip-client-san-verification", "true", "true", "peer-skip-client-san-verification"),
     ("experimental-snapshot-catch-up-entries", "7", "7", "snapshot-catchup-entries=7"),
@@ -156,12 +151,18 @@ fn invalid_old_variables_and_keys_stop_only_where_a_release_always_refused_them(
         &["--experimental-corrupt-check-time=5"],
         "invalid value \"5\" for flag -experimental-corrupt-check-time: parse error",
     );
-    let exit =
-        parse(&[], &[("ETCD_EXPERIMENTAL_KVORUM_DASHBOARD", "of")]).expect_err("an invalid value");
-    assert_eq!(
-        validation_error(&exit),
-        "invalid value \"of\" for ETCD_EXPERIMENTAL_KVORUM_DASHBOARD: invalid value"
-    );
+}
+
+/// A dashboard that was switched off must not come back unnoticed.
+#[test]
+fn own_settings_with_the_experimental_prefix_are_refused_with_their_name() {
+    let variable = [("ETCD_EXPERIMENTAL_KVORUM_DASHBOARD", "off")];
+    let exit = parse(&[], &variable).expect_err("an unknown variable");
+    assert!(validation_error(&exit).contains("did you mean ETCD_KVORUM_DASHBOARD?"));
+    let exit = parse(&["--experimental-kvorum-dashboard=off"], &[]).expect_err("an unknown flag");
+    assert!(format!("{exit:?}").contains("use --kvorum-dashboard"));
+    let exit = parse_file("experimental-kvorum-dashboard: 'off'").expect_err("an unknown key");
+    assert!(format!("{exit:?}").contains("experimental-kvorum-dashboard"));
 }
 
 #[test]

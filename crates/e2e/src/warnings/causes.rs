@@ -219,10 +219,6 @@ pub const OTHER_CLUSTER: Cause = &[
     "this member and the peer have different histories",
 ];
 
-/// A peer runs Kvorum 0.3.0 or earlier, whose leader may merge entries into an append that they do not follow.
-pub const PREVIOUS_RELEASE: Cause =
-    &["invalid raft message from peer refused*raft entries are out of order"];
-
 // Operators
 
 /// A member is added, promoted or removed. Its peers learn that at different times, and its successor may take its URL.

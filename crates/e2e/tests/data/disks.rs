@@ -265,10 +265,7 @@ fn inode_exhaustion_blocks_writes_until_inodes_are_freed() {
     warnings::allow(causes::FULL_DISK);
     let test = "inode_exhaustion_blocks_writes_until_inodes_are_freed";
     // Frequent checkpoints keep creating files.
-    let flags = [
-        "--experimental-kvorum-checkpoint-pause=100ms",
-        "--snapshot-count=10",
-    ];
+    let flags = ["--kvorum-checkpoint-pause=100ms", "--snapshot-count=10"];
     let Some(cluster) = start_on_tmpfs(test, "", "size=1G,nr_inodes=400", &flags) else {
         return;
     };
@@ -441,10 +438,7 @@ fn alarms_of_a_dead_member_end_unless_it_was_corrupt() {
 fn checkpoint_waits_for_a_file_descriptor() {
     warnings::allow(causes::FULL_DISK);
     warnings::allow(&["*Too many open files"]);
-    let flags = [
-        "--experimental-kvorum-checkpoint-pause=100ms",
-        "--snapshot-count=10",
-    ];
+    let flags = ["--kvorum-checkpoint-pause=100ms", "--snapshot-count=10"];
     let Some(cluster) = TestCluster::start(&[ServerUnderTest::Kvorum], &flags) else {
         return;
     };

@@ -223,8 +223,8 @@ impl BackgroundJob {
 const STATE_FLAGS: [&str; 6] = [
     "--log-level=debug",
     "--snapshot-count=20",
-    "--experimental-kvorum-checkpoint-pause=1ms",
-    "--experimental-kvorum-scrub-pause=10ms",
+    "--kvorum-checkpoint-pause=1ms",
+    "--kvorum-scrub-pause=10ms",
     "--compaction-batch-limit=5",
     "--compaction-sleep-interval=5ms",
 ];

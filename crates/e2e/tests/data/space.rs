@@ -182,10 +182,7 @@ fn full_disk_blocks_writes_until_space_is_reclaimed() {
             "needs a mount namespace",
         );
     }
-    let flags = [
-        "--experimental-kvorum-checkpoint-pause=100ms",
-        "--snapshot-count=100",
-    ];
+    let flags = ["--kvorum-checkpoint-pause=100ms", "--snapshot-count=100"];
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum], &flags) else {
         return;
     };

@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Server flags for very frequent checkpoints and scrub passes.
 const FLAGS: [&str; 3] = [
     "--snapshot-count=20",
-    "--experimental-kvorum-checkpoint-pause=10ms",
-    "--experimental-kvorum-scrub-pause=100ms",
+    "--kvorum-checkpoint-pause=10ms",
+    "--kvorum-scrub-pause=100ms",
 ];
 
 fn put_keys(server: &SingleMemberServer, keys: u32) {
@@ -232,11 +232,7 @@ fn background_scrub_detects_corrupt_segment() {
 fn reading_corrupt_value_stops_the_server() {
     warnings::allow(causes::DAMAGE);
     // A single checkpoint leaves nothing to merge, so only the requests read the value.
-    let flags = [
-        "--snapshot-count=60",
-        FLAGS[1],
-        "--experimental-kvorum-scrub-pause=0",
-    ];
+    let flags = ["--snapshot-count=60", FLAGS[1], "--kvorum-scrub-pause=0"];
     let mut server =
         SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
     put_keys(&server, 100);

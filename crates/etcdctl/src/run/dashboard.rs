@@ -192,7 +192,7 @@ impl Relay {
             };
             let cause = match (error_code(&error), error_text(&error)) {
                 (Code::Unimplemented, cause) if cause.starts_with("unknown") => {
-                    "the member runs etcd, or Kvorum 0.1".to_owned()
+                    "the member runs etcd".to_owned()
                 }
                 (Code::Unavailable | Code::Unimplemented, cause) => cause,
                 (_, cause) if cause.ends_with("for learner") => cause,

@@ -1,8 +1,7 @@
-//! Carries the notices of a member that is short of disk space or memory. Releases that do not know the path ignore it.
+//! Carries the notices of a member that is short of disk space or memory. etcd does not know the path, and ignores them.
 
 use std::sync::Arc;
 
-use kvorum_member::consensus::{Resource, ShortageNotice, Stance};
 use kvorum_member::core::CoreInput;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, http_responses};
 
@@ -12,8 +11,6 @@ use super::raft_requests::check_sender_cluster_and_version;
 use super::{PeerLinks, PeerRequest};
 
 pub(crate) const PATH: &str = "/kvorum/shortage";
-/// Release 0.3 posts here, without a body, while its memory is full. It never steps aside.
-pub(crate) const MEMORY_FULL_PATH: &str = "/kvorum/memory-full";
 
 const NOTICE_BYTES_MAX: usize = 1024;
 
@@ -38,16 +35,8 @@ pub(crate) async fn handle_notice(
 ) -> Result<HttpResponse, HttpResponse> {
     http_responses::require_method(request, "POST")?;
     check_sender_cluster_and_version(links, request)?;
-    let notice = if request.path == MEMORY_FULL_PATH {
-        Some(ShortageNotice {
-            resource: Resource::Memory,
-            stance: Stance::Needed,
-            snapshot_bytes_max: 0,
-        })
-    } else {
-        let body = body.read_to_end(NOTICE_BYTES_MAX).await;
-        body.ok().and_then(|it| serde_json::from_slice(&it).ok())
-    };
+    let body = body.read_to_end(NOTICE_BYTES_MAX).await;
+    let notice = body.ok().and_then(|it| serde_json::from_slice(&it).ok());
     let notice = notice.ok_or_else(|| http_responses::error(400, "invalid notice"))?;
     if let Some(peer) = sender_id(request) {
         let input = CoreInput::PeerShortage(peer, notice);

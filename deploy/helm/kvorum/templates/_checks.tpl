@@ -1,12 +1,6 @@
-{{/* Empty unless the image has Kvorum 0.1, which lacks the chart's flags and Jobs. */}}
-{{- define "kvorum.internal.isFirstRelease" -}}
-{{- if toString .Values.image.tag | contains "kvorum0.1." }}true{{ end }}
-{{- end }}
-
 {{/* Empty for manual membership. */}}
 {{- define "kvorum.internal.isAutomatic" -}}
-{{- $default := include "kvorum.internal.isFirstRelease" . | empty | ternary "automatic" "manual" }}
-{{- if eq (.Values.membership | default $default) "automatic" }}true{{ end }}
+{{- if eq (.Values.membership | default "automatic") "automatic" }}true{{ end }}
 {{- end }}
 
 {{/* The minimum age for --kvorum-compact-when-full; empty for none. An upgrade never turns it on. */}}
@@ -17,7 +11,7 @@
 {{- else if not $age }}
 {{- $age = lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvorum.internal.name" .) | dig "metadata" "annotations" "kvorum/compact-when-full" "" }}
 {{- end }}
-{{- if and (ne $age "0") (not (include "kvorum.internal.isFirstRelease" .)) }}{{ $age }}{{ end }}
+{{- if ne $age "0" }}{{ $age }}{{ end }}
 {{- end }}
 
 {{/* Rejects a name that cannot work, that is taken, or that would leave the data behind. */}}
@@ -56,8 +50,7 @@
 {{- if and .Release.IsUpgrade (not $live) }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- $isInRelease := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
-{{- /* Charts up to 0.3.0 have noted no path. */}}
-{{- $isThisCopy := eq (dig "annotations" "kvorum/chart" $path .metadata) $path }}
+{{- $isThisCopy := eq (dig "annotations" "kvorum/chart" "" .metadata) $path }}
 {{- if and $isInRelease $isThisCopy (eq (dig "labels" "app.kubernetes.io/name" "" .metadata) "kvorum") }}
 {{- fail (printf "the name cannot change from %q to %q, which would be a new, empty cluster; to add a second one, upgrade without it first" .metadata.name $name) }}
 {{- end }}

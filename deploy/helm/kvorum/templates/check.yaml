@@ -16,7 +16,7 @@ metadata:
   labels: {{- include "kvorum.internal.jobLabels" (list . "check") | nindent 4 }}
 data:
   restart-key: {{ quote $key }}
-{{- if and .Values.replicas (eq (.Values.restarts | default "safe") "safe") (not (include "kvorum.internal.isFirstRelease" .)) }}
+{{- if and .Values.replicas (eq (.Values.restarts | default "safe") "safe") }}
 ---
 apiVersion: batch/v1
 kind: Job

@@ -21,12 +21,6 @@ spec:
   replicas: {{ .Values.replicas }}
   # The first pod is not ready until a quorum is running.
   podManagementPolicy: Parallel
-  {{- /* Charts up to 0.3.0 have noted no path, and their leader cannot tell /readyz which links to wait for. */}}
-  {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvorum.internal.name" .) }}
-  {{- if and $live (not (dig "metadata" "annotations" "kvorum/chart" "" $live)) }}
-  # Outlasts the DNS cache, so that the next pod finds this one.
-  minReadySeconds: 30
-  {{- end }}
   {{- if eq (toString .Values.restarts) "manual" }}
   updateStrategy: { type: OnDelete }
   {{- else }}

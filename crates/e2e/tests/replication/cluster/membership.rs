@@ -256,7 +256,7 @@ fn removed_leader_exits_and_cluster_continues(subject: ServerUnderTest) {
 
 #[test]
 fn caught_up_learner_is_promoted_automatically_if_enabled() {
-    let flags = ["--experimental-kvorum-promote-learners"];
+    let flags = ["--kvorum-promote-learners"];
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Kvorum], &flags) else {
         return;
     };

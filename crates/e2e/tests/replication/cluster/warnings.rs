@@ -59,7 +59,7 @@ fn refused_append_fails_the_test_unless_the_sender_is_known_to_be_faulty() {
     };
     send_append_with_a_gap(&cluster, 0);
     // This explains only the refusals that follow.
-    warnings::allow(causes::PREVIOUS_RELEASE);
+    warnings::allow(&["invalid raft message from peer refused*raft entries are out of order"]);
     send_append_with_a_gap(&cluster, 1);
     assert_fails_with(REFUSAL, || cluster.kill(0));
 }

@@ -181,7 +181,7 @@ fn digest_endpoint_validates_queries_and_can_be_disabled() {
     assert_eq!(status("scheme=0&from=1&to=2"), 404);
     assert_eq!(status("scheme=1&from=2&to=1"), 404);
     assert_eq!(status("scheme=1&from=-1&to=x"), 400);
-    cluster.add_flags(0, &["--experimental-kvorum-digest=false"]);
+    cluster.add_flags(0, &["--kvorum-digest=false"]);
     cluster.restart(0);
     assert_eq!(status(&everything), 404);
 }

@@ -105,8 +105,8 @@ async fn ask_member(
     })
 }
 
-/// Whether the times in this member's history are proven. Kvorum 0.3.0 tells when it applied a change, however late.
-pub(super) async fn vouches_for_times(client: &Client) -> bool {
+/// Warns if the clock behind the times in this member's history differs from this machine's.
+pub(super) async fn warn_of_other_clock(client: &Client) {
     let answer = call_and_compare_clocks(client, 0).await;
     // This machine may be the one that is wrong, and `history` is then the only way to find a revision.
     if let Ok((_, Some(seconds))) = answer {
@@ -114,7 +114,6 @@ pub(super) async fn vouches_for_times(client: &Client) -> bool {
             "Warning: some times are by a clock that differs from this machine's by {seconds} s."
         ));
     }
-    answer.is_ok()
 }
 
 /// Also returns the difference between the clocks in seconds, if it is too large.

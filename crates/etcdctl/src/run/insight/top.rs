@@ -120,24 +120,11 @@ async fn ask_member(target: Target, request: FilteredTopRequest, timeout: Durati
         .await
         .map_err(|_| failed("unreachable".to_owned()))?;
     let client = client.with_timeout(timeout);
-    let is_filtered = !request.prefix.is_empty() || !request.client.is_empty();
-    let answer = match is_filtered {
-        true => {
-            client
-                .call_method("/kvorumpb.Insight/FilteredTop", &request)
-                .await
-        }
-        false => {
-            client
-                .call_method("/kvorumpb.Insight/Top", &request.top.unwrap_or_default())
-                .await
-        }
-    };
+    let answer = client
+        .call_method("/kvorumpb.Insight/FilteredTop", &request)
+        .await;
     answer.map_err(|error: Error| match is_unimplemented(&error) {
-        true if is_filtered => {
-            failed("its release cannot filter by --prefix or --client".to_owned())
-        }
-        true => failed("needs Kvorum 0.2 or later, without a proxy's --namespace".to_owned()),
+        true => failed("needs Kvorum, without a proxy's --namespace".to_owned()),
         false => failed(error.to_string()),
     })
 }

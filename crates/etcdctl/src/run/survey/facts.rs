@@ -110,8 +110,6 @@ fn add_own_answers(member: &mut MemberFacts, probe: &Probe, members: &[HexMember
     member.is_partial = member.live.is_none();
     let live = member.live.get_or_insert_with(|| partial_status(probe));
     live.upkeep = live.upkeep.take().or_else(|| upkeep(probe));
-    // A peer of an older release leaves this out when it passes the report on.
-    live.stepped_aside = live.stepped_aside.or(partial_status(probe).stepped_aside);
     // A member that answers and follows a leader was only slow to answer its peer.
     member
         .failure

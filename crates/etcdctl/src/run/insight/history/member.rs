@@ -8,7 +8,7 @@ use super::filter::Filter;
 use super::question::{NewestRows, Question, change_of};
 use crate::output::history::{History, Layout, Row};
 use crate::run::insight::members::Connections;
-use crate::run::insight::times::vouches_for_times;
+use crate::run::insight::times::warn_of_other_clock;
 
 /// A namespace has about a hundred ranges. This many are asked for at once.
 const CONCURRENT_RANGES: usize = 32;
@@ -76,13 +76,9 @@ pub(super) async fn search(
             }
         }
     }
-    let mut found = rows.into_history(compact_revision);
-    if found.rows.iter().any(|row| has_time(&row.change)) && !vouches_for_times(client).await {
-        let authors = found
-            .rows
-            .iter_mut()
-            .filter_map(|row| row.change.author.as_mut());
-        authors.for_each(|author| author.time = 0);
+    let found = rows.into_history(compact_revision);
+    if found.rows.iter().any(|row| has_time(&row.change)) {
+        warn_of_other_clock(client).await;
     }
     Ok(Answer {
         unjudged: unjudged.filter(|_| found.next_revision == 0),
