@@ -15,7 +15,7 @@ mod promotion;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvorum_proto::ids::MemberId;
@@ -26,7 +26,8 @@ use crate::consensus::PeerProgress;
 use crate::request_error::RequestError;
 use promotion::{caught_up_learners, check_learner_in_sync};
 
-pub use promotion::AutoPromotion;
+/// How often a leader with `--kvorum-promote-learners` looks for a learner to promote.
+pub const PROMOTION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The server's [`ChangeRules::settle_time`].
 /// Source: etcd v3.7.1 `server/etcdserver/server.go`, `HealthInterval`.
@@ -137,6 +138,21 @@ impl ChangeRules<'_> {
         Err(format!(
             "only {healthy} of {voters} voters have been connected for {time:?}"
         ))
+    }
+
+    /// The learners that `--kvorum-promote-learners` promotes: those that could end a join now, except read replicas.
+    /// `progress` is empty unless this member leads.
+    pub fn learners_to_promote(
+        &self,
+        progress: &[PeerProgress],
+        replicas: &BTreeSet<MemberId>,
+    ) -> Vec<MemberId> {
+        let members = self.membership.members();
+        members
+            .filter(|it| it.is_learner && !replicas.contains(&it.id()))
+            .filter(|it| self.may_promote_applicant(it, progress).is_ok())
+            .map(ClusterMember::id)
+            .collect()
     }
 
     /// Checks the last step of an admission. The error is the reason to wait.

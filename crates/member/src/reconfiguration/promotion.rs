@@ -1,7 +1,6 @@
 //! Decides when a learner has caught up.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use kvorum_proto::ids::{LogIndex, MemberId};
 
@@ -13,29 +12,6 @@ use crate::request_error::RequestError;
 const READY_PERCENT: u128 = 90;
 /// The limit without an operator. A tenth of a long log would stall the cluster.
 const ENTRIES_BEHIND_MAX: u64 = 1000;
-
-/// Picks learners for `--kvorum-promote-learners`: those that have caught up on two checks in a row, except read replicas.
-#[derive(Debug, Default)]
-pub struct AutoPromotion {
-    ready: BTreeSet<MemberId>,
-}
-
-impl AutoPromotion {
-    /// The time between two checks.
-    pub const INTERVAL: Duration = Duration::from_secs(1);
-
-    /// Returns the learners to promote, if [`may_promote`](super::ChangeRules::may_promote) agrees. `progress` is empty
-    /// unless `local` leads.
-    pub fn check(
-        &mut self,
-        local: MemberId,
-        progress: &[PeerProgress],
-        replicas: &BTreeSet<MemberId>,
-    ) -> BTreeSet<MemberId> {
-        let ready = &caught_up_learners(progress, local) - replicas;
-        &std::mem::replace(&mut self.ready, ready) & &self.ready
-    }
-}
 
 pub(super) fn check_learner_in_sync(
     progress: &[PeerProgress],

@@ -1,5 +1,3 @@
-use std::collections::BTreeSet;
-
 use kvorum_proto::ids::LogIndex;
 
 use super::*;
@@ -16,12 +14,9 @@ fn progress(id: u64, matched: u64) -> PeerProgress {
     }
 }
 
-/// Member 1 judges a cluster with one letter per member: `h` is healthy, `b` briefly connected, `d` down and `n` has
-/// never started. Capitals are learners.
-fn judge(
-    members: &str,
-    ask: fn(&ChangeRules<'_>) -> Result<(), RequestError>,
-) -> Option<RequestError> {
+/// A cluster with one letter per member: `h` is healthy, `b` briefly connected, `d` down and `n` has never started.
+/// Capitals are learners.
+fn cluster_of(members: &str) -> (Membership, BTreeMap<MemberId, Contact>) {
     let (mut membership, mut contacts) = (Membership::new(), BTreeMap::new());
     for (id, letter) in (1..).map(MemberId).zip(members.chars()) {
         let mut member =
@@ -29,6 +24,7 @@ fn judge(
         let letter = letter.to_ascii_lowercase();
         if letter != 'n' {
             member.name = id.to_string();
+            member.client_urls = vec![format!("http://{id}:2")];
         }
         membership.apply(MembershipChange::Add(member));
         let contact = match letter {
@@ -38,6 +34,15 @@ fn judge(
         };
         contacts.insert(id, contact);
     }
+    (membership, contacts)
+}
+
+/// Member 1 judges the [cluster](cluster_of) of these `members`.
+fn judge(
+    members: &str,
+    ask: fn(&ChangeRules<'_>) -> Result<(), RequestError>,
+) -> Option<RequestError> {
+    let (membership, contacts) = cluster_of(members);
     let rules = |is_strict| ChangeRules {
         membership: &membership,
         local: MemberId(1),
@@ -138,13 +143,18 @@ fn active_learner_with_small_lag_is_caught_up() {
 }
 
 #[test]
-fn automatic_promotion_takes_two_checks_as_leader_and_skips_replicas() {
-    let (all, replicas) = (
-        [1, 2, 3].map(|id| progress(id, 9)),
-        BTreeSet::from([MemberId(3)]),
-    );
-    let mut promotion = AutoPromotion::default();
-    let due = [&all[..], &[], &all, &all]
-        .map(|it| Vec::from_iter(promotion.check(MemberId(1), it, &replicas)));
-    assert_eq!(due, [vec![], vec![], vec![], vec![MemberId(2)]]);
+fn automatic_promotion_follows_the_rule_of_a_join_and_skips_replicas() {
+    // After the leader: a learner that is ready, a replica, one that has just connected, and one that has not published.
+    let (membership, contacts) = cluster_of("hHHBN");
+    let rules = ChangeRules {
+        membership: &membership,
+        local: MemberId(1),
+        contacts: &contacts,
+        settle_time: SETTLE_TIME,
+        is_strict: false,
+    };
+    let all = [1, 2, 3, 4, 5].map(|id| progress(id, 9));
+    let replicas = BTreeSet::from([MemberId(3)]);
+    assert_eq!(rules.learners_to_promote(&all, &replicas), [MemberId(2)]);
+    assert_eq!(rules.learners_to_promote(&[], &replicas), []);
 }

@@ -1,9 +1,10 @@
 //! Automatically promotes learners that have caught up (`--kvorum-promote-learners`).
 //!
+//! The rule is that of a join, but the leader applies it unasked, because the learner may run etcd or lack the flag.
 //! A rejected promotion is retried on the next check.
 
 use kvorum_member::core::Core;
-use kvorum_member::reconfiguration::AutoPromotion;
+use kvorum_member::reconfiguration::PROMOTION_INTERVAL;
 use kvorum_proto::ids::MemberId;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -14,14 +15,15 @@ use crate::peer::hashes::{HashError, PROMOTION_PROBE, fetch_hash_kv};
 
 /// Promotes learners until the member stops.
 pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
-    let (mut promotion, local) = (AutoPromotion::default(), member.identity().member);
     while !member.is_stopping() {
-        sleep(AutoPromotion::INTERVAL).await;
+        sleep(PROMOTION_INTERVAL).await;
         let facts = |core: &Core| (core.replication_progress(), core.known_replicas());
         let Some((progress, replicas)) = member.query_core(facts).await else {
             return;
         };
-        for learner in promotion.check(local, &progress, &replicas) {
+        let due =
+            reconfigure::ask_rules(&member, |it| it.learners_to_promote(&progress, &replicas));
+        for learner in due {
             if !accepts_promotion(&member, learner).await {
                 continue;
             }

@@ -85,10 +85,7 @@ fn unused_member_id(membership: &Membership, urls: &[String], seconds: i64) -> M
 }
 
 /// Puts a question to the rules, with what this member knows now.
-fn ask_rules(
-    member: &MemberHandle,
-    ask: impl FnOnce(ChangeRules<'_>) -> Result<(), RequestError>,
-) -> Result<(), RequestError> {
+pub(super) fn ask_rules<T>(member: &MemberHandle, ask: impl FnOnce(ChangeRules<'_>) -> T) -> T {
     let contacts = member.peer_links().map(PeerLinks::contacts);
     let mut contacts = contacts.unwrap_or_default();
     // The quorum cannot rely on such a member, but it is not gone either.

@@ -302,10 +302,21 @@ impl Simulation {
         node_index: NodeIndex,
         ask: impl FnOnce(ChangeRules<'_>, &Core) -> Result<(), RequestError>,
     ) -> bool {
+        let answer = self.ask_rules(node_index, ask);
+        if matches!(answer, Some(Err(_))) {
+            self.count_event("membership changes not allowed");
+        }
+        matches!(answer, Some(Ok(())))
+    }
+
+    /// Returns `None` if the member is not running.
+    pub(super) fn ask_rules<T>(
+        &self,
+        node_index: NodeIndex,
+        ask: impl FnOnce(ChangeRules<'_>, &Core) -> T,
+    ) -> Option<T> {
         let node = &self.nodes[node_index];
-        let Some(process) = &node.process else {
-            return false;
-        };
+        let process = node.process.as_ref()?;
         let rules = ChangeRules {
             membership: &process.view.cluster.membership,
             local: node.id,
@@ -313,11 +324,7 @@ impl Simulation {
             settle_time: self.config.settle_time,
             is_strict: self.config.checks_reconfig_strictly,
         };
-        let is_allowed = ask(rules, &process.core).is_ok();
-        if !is_allowed {
-            self.count_event("membership changes not allowed");
-        }
-        is_allowed
+        Some(ask(rules, &process.core))
     }
 
     pub(super) fn try_promote(&mut self, leader: NodeIndex, id: MemberId) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_member::consensus::Resource;
 use kvorum_member::core::CoreInput;
 use kvorum_member::divergence::{HANDOVER_TIMEOUT, successors};
-use kvorum_member::reconfiguration::{AutoPromotion, Contact};
+use kvorum_member::reconfiguration::{Contact, PROMOTION_INTERVAL};
 use kvorum_proto::ids::{MemberId, Moment};
 
 use super::Simulation;
@@ -21,7 +21,6 @@ const TIGHT_MERGE_BYTES: u64 = 4096;
 pub(super) struct Upkeep {
     /// Whether the link to each peer is up, and since when.
     links: BTreeMap<MemberId, (bool, Moment)>,
-    promotion: AutoPromotion,
     promotes_at: Moment,
     pub(super) has_diverged: bool,
     /// The successors that a diverged leader has yet to ask, last first.
@@ -130,16 +129,11 @@ impl Simulation {
         else {
             return;
         };
-        process.upkeep.promotes_at = self.now + AutoPromotion::INTERVAL;
-        let (progress, replicas) = (
-            process.core.replication_progress(),
-            process.core.known_replicas(),
-        );
-        for learner in process
-            .upkeep
-            .promotion
-            .check(node.id, &progress, &replicas)
-        {
+        process.upkeep.promotes_at = self.now + PROMOTION_INTERVAL;
+        let due = self.ask_rules(node_index, |rules, core| {
+            rules.learners_to_promote(&core.replication_progress(), &core.known_replicas())
+        });
+        for learner in due.unwrap_or_default() {
             self.count_event("learners due for automatic promotion");
             self.try_promote(node_index, learner);
         }
