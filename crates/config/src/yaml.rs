@@ -145,7 +145,7 @@ fn parse_yaml_integer(text: &str) -> Option<i128> {
 
 /// Parses a YAML file. Returns `None` if it is empty or null.
 pub(super) fn parse_yaml(bytes: &[u8]) -> Result<Option<Rc<YamlNode>>, String> {
-    let text = decode_utf8_or_utf16(bytes)?;
+    let text = decode(bytes)?;
     let mut tree = YamlTreeBuilder::default();
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(|error| {
@@ -174,18 +174,16 @@ fn invisible_character_hint(text: &str, line: usize) -> String {
     })
 }
 
-/// Some Windows editors save files as UTF-16.
-fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, String> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
-        // Without a byte order mark, detect UTF-16 by relying on the first character being ASCII.
-        [1..=0x7f, 0, ..] => decode_utf16(bytes, u16::from_le_bytes)?,
-        [0, 1..=0x7f, ..] => decode_utf16(bytes, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest)
-            .map_err(|error| invalid_utf8_error(rest, error.valid_up_to()))?
-            .to_owned(),
-    };
+/// Reads UTF-8, or the UTF-16 that a byte order mark announces.
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let mut lines = text.split('\n').zip(1..);
+    if is_malformed
+        && let Some((line, number)) = lines.find(|it| it.0.contains(char::REPLACEMENT_CHARACTER))
+    {
+        let name = encoding.name();
+        return Err(format!("yaml: line {number} is not valid {name}: {line:?}"));
+    }
     // The YAML parser would treat a NUL byte as the end of the file.
     let is_control = |c: char| c.is_ascii_control() && !matches!(c, '\t' | '\n' | '\r');
     match text.find(is_control) {
@@ -193,25 +191,8 @@ fn decode_utf8_or_utf16(bytes: &[u8]) -> Result<String, String> {
             let line = text[..at].matches('\n').count() + 1;
             Err(syntax_error(line, "control characters are not allowed"))
         }
-        None => Ok(text),
+        None => Ok(text.into_owned()),
     }
-}
-
-fn decode_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    String::from_utf16(&units)
-        .ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| "yaml: the configuration file is not valid UTF-16".to_owned())
-}
-
-fn invalid_utf8_error(bytes: &[u8], at: usize) -> String {
-    let is_end = |byte: &u8| *byte == b'\n';
-    let line = bytes[..at].iter().filter(|byte| is_end(byte)).count();
-    let text = bytes.split(is_end).nth(line).unwrap_or_default();
-    let text = String::from_utf8_lossy(text);
-    format!("yaml: line {} is not valid UTF-8: {text:?}", line + 1)
 }
 
 #[derive(Default)]

@@ -394,8 +394,6 @@ fn crlf_bom_and_utf16_files_are_accepted() {
         format!("\u{feff}{text}").into_bytes(),
         units(u16::to_le_bytes, "\u{feff}"),
         units(u16::to_be_bytes, "\u{feff}"),
-        units(u16::to_le_bytes, ""),
-        units(u16::to_be_bytes, ""),
     ] {
         let config = parse_valid_file(&bytes);
         assert_eq!(

@@ -1,7 +1,7 @@
 //! PEM files as people have them.
 //!
 //! Like Go, this skips text between blocks and damaged blocks. It also reads what editors and templates make
-//! of a file: byte order marks, UTF-16, any line ending, indentation, and files that were joined without a
+//! of a file: byte order marks, UTF-16 with its mark, any line ending, indentation, and files that were joined without a
 //! line break. The PEM libraries stop at the first damaged block or hide unknown labels, so the lines are
 //! split here.
 
@@ -45,9 +45,10 @@ struct OpenBlock {
 impl PemFile {
     /// Finds the blocks in the content of a file.
     pub fn parse(bytes: &[u8]) -> Self {
-        let text = decode_text(bytes)
-            .replace("\r\n", "\n")
-            .replace('\u{feff}', "");
+        // Stray bytes do no harm between the blocks, and damage a block like any other wrong character.
+        let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+        // Files that were joined have a byte order mark in the middle too.
+        let text = text.replace("\r\n", "\n").replace('\u{feff}', "");
         let mut file = Self {
             blocks: Vec::new(),
             damaged_lines: Vec::new(),
@@ -163,17 +164,6 @@ impl PemFile {
         };
         Err(Problem::new(cause, remedy).within("failed to parse private key"))
     }
-}
-
-/// Windows PowerShell writes UTF-16.
-fn decode_text(bytes: &[u8]) -> String {
-    let to_unit = match bytes {
-        [0xff, 0xfe, ..] | [1..=127, 0, 1..=127, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=127, 0, 1..=127, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(to_unit).collect();
-    String::from_utf16_lossy(&units)
 }
 
 fn guess_format(bytes: &[u8], text: &str) -> Problem {

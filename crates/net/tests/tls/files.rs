@@ -34,7 +34,7 @@ fn pem_files_are_read_as_editors_and_templates_leave_them() {
     let pair = one.issue("a", |_| {});
     let utf16 =
         |text: &str, to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect();
-    let forms: [Form<'_>; 11] = [
+    let forms: [Form<'_>; 10] = [
         &|text| text.replace('\n', "\r\n").into(),
         &|text| text.replace('\n', "\r").into(),
         &|text| text.replace('\n', " \t\n\n").into(),
@@ -48,7 +48,6 @@ fn pem_files_are_read_as_editors_and_templates_leave_them() {
         &|text| format!("{}\n{text}{}", &text[..90], &text[..90]).into(),
         &|text| utf16(&format!("\u{feff}{text}"), u16::to_le_bytes),
         &|text| utf16(&format!("\u{feff}{text}"), u16::to_be_bytes),
-        &|text| utf16(text, u16::to_le_bytes),
     ];
     let read = |path| fs::read_to_string(path).expect("a file");
     for (index, form) in forms.iter().enumerate() {
