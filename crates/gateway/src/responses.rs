@@ -76,7 +76,7 @@ pub(crate) fn json_line_in_chunks(
 
 /// The JSON error line that ends a failed stream.
 pub(crate) fn error_line(status: &Status) -> Bytes {
-    format!("{{\"error\":{}}}\n", status_json(status)).into()
+    format!("{{\"error\":{{{}}}}}\n", status_fields(status)).into()
 }
 
 /// The HTTP response to a stream that failed before its first message.
@@ -89,7 +89,9 @@ pub(crate) fn stream_error(status: &Status) -> HttpResponse {
 
 /// The JSON error response to a failed request.
 pub(crate) fn error(status: &Status) -> HttpResponse {
-    let mut response = http_responses::ok(JSON, status_json(status));
+    // etcd 3.4 and 3.5 repeat the text in `error`, and clients such as Patroni recognize an error only by that.
+    let (text, fields) = (json_string(status.message()), status_fields(status));
+    let mut response = http_responses::ok(JSON, format!(r#"{{"error":{text},{fields}}}"#));
     response.status = http_status(status.code());
     if status.code() == Code::Unauthenticated {
         return response.with_header("WWW-Authenticate", status.message());
@@ -97,9 +99,9 @@ pub(crate) fn error(status: &Status) -> HttpResponse {
     response
 }
 
-fn status_json(status: &Status) -> String {
+fn status_fields(status: &Status) -> String {
     let (code, message) = (status.code().number(), json_string(status.message()));
-    format!(r#"{{"code":{code},"message":{message}}}"#)
+    format!(r#""code":{code},"message":{message}"#)
 }
 
 fn internal_error(error: EncodeError) -> Status {

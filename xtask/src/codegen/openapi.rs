@@ -90,6 +90,7 @@ fn schema_definitions(routes: &[Route]) -> Result<Value> {
             "required": ["code", "message"],
             "properties": {
                 "code": { "type": "integer", "format": "int32", "description": "gRPC status code." },
+                "error": { "type": "string", "description": "The same text as message. Absent within a stream." },
                 "message": { "type": "string" },
             },
         },

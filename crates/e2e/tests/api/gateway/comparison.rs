@@ -107,6 +107,13 @@ fn compare_script_with_etcd(script: &str, protocol: HttpProtocol) {
             (found.to_string().contains(text), text.to_owned())
         } else {
             let mut expected = official.send_request_and_save_variables(&case);
+            // Kvorum repeats the text of an error in `error`, which comes first, as in etcd 3.5.
+            if let [(body, _)] = &mut expected.lines[..]
+                && let Some(text) = body.get("message").cloned()
+            {
+                body["error"] = text;
+                expected.field_order.insert(0, "error".to_owned());
+            }
             // Kvorum reports 3.7.1, whichever patch release it is compared with.
             for (line, _) in &mut expected.lines {
                 if line["version"]
