@@ -31,9 +31,21 @@ text_of() { [ ! -e "$1" ] || cat "$1"; }
 # Usage: value old|new VARIABLE
 value() { sed -n "s/^$2=//p" "$stage/$1.variables"; }
 
-# The last assignment of each variable in a file, sorted and without quotes.
-assignments() { text_of "$1" | tr -d "\"'\r" | awk -F = '{ sub(/^[ \t]+/, "") } /^[A-Za-z_0-9]+ *=/ { last[$1] = $0 } END { for (it in last) print last[it] }' | sort; }
-assigned_names() { assignments "$1" | sed 's/ *=.*//' | sort -u; }
+# The names that a unit file assigns.
+assigned_names() { text_of "$1" | sed -En 's/^[[:blank:]]*([A-Za-z_0-9]+)[[:blank:]]*=.*/\1/p' | sort -u; }
+
+# Usage: show_settings current|deployed
+# Answers with the service's environment file, or with its copy from the last deploy.
+show_settings() {
+  # shellcheck source=/dev/null
+  directory=$(. "$stage/files/etcdctl.env" && dirname "$ETCDCTL_CERT")
+  local file=$settings
+  [ "$1" = current ] || file=$directory/kvorum.env
+  answer=$(text_of "$file" | base64 --wrap=0)
+}
+
+# Usage: note_settings CHANGED_VARIABLES EDITED_VARIABLES CLIENT_URLS
+note_settings() { changes=$1 edits=$2 client_urls=$3; }
 
 # Runs etcdctl with the new certificates.
 client() (
@@ -48,7 +60,7 @@ has_quorum() {
   [ -n "$(for url in ${1//,/ }; do client --endpoints "$url" member list --consistency l 2>/dev/null & done)" ]
 }
 
-serves() { is_ready && has_quorum "$(assignments "$stage/files/kvorum.env" | sed -n 's/^ETCD_ADVERTISE_CLIENT_URLS=//p')"; }
+serves() { is_ready && has_quorum "$client_urls"; }
 
 clean_up() {
   rm -rf "$stage"
@@ -175,15 +187,11 @@ may_lack_backup() { [ ! -e "$directory/kvorum.env" ] && [ "$task" != update ] ||
 
 # Refuses what would lose a setting or the way to the data.
 guard_host() {
-  local edits variable old_data
+  local variable old_data
   old_data=$(value old ETCD_DATA_DIR)
   [[ ! -e $superseded || $task != update && $task != restart ]] ||
     fail "was stopped for a recovery, and its data could bring the old cluster back. Run \`etcdutl deploy --replace $name\`." \
       "Only if no member has recovered, use --cancel instead."
-  # The member ignores a comment behind a value. A restore or a replacement by hand leaves its settings behind.
-  edits=$(assignments "$settings" | comm -23 - <(assignments "$directory/kvorum.env") | comm -23 - <(assignments "$stage/files/kvorum.env") |
-    sed -E 's/[[:blank:]]+(#.*)?$//' | sort | comm -23 - <(assignments "$stage/files/kvorum.env") |
-    sed -E '/^ETCD_KVORUM_(RESTORE|RECOVER|JOIN=)/d; s/=.*//' | xargs)
   [ -z "$edits" ] || fail "$settings has been edited on this host: $edits" "To keep a setting, add it with --set NAME=VALUE. To drop it, delete its line there."
   [ -z "$(value new ETCD_CONFIG_FILE)" ] || fail "the service has ETCD_CONFIG_FILE, which turns off all other settings"
   # A host that was installed anew may have its old data. The check tells that from the data of a single member.
@@ -232,15 +240,11 @@ warn_of_later_drop_ins() {
 
 # Works out the changes, and creates missing folders.
 prepare() {
-  # shellcheck source=/dev/null
-  directory=$(. "$stage/files/etcdctl.env" && dirname "$ETCDCTL_CERT")
-  [ ! -e "$stage/files/service.conf" ] || { echo '[Service]' && sed '1s/^\xef\xbb\xbf//' "$stage/files/service.conf" && echo; } >"$stage/drop-in"
+  [ ! -e "$stage/files/service.conf" ] || { echo '[Service]' && cat "$stage/files/service.conf" && echo; } >"$stage/drop-in"
   # The old unit may be too broken to run, and this is how to mend it.
   systemctl cat kvorum.service | grep -E '^(\[|Environment)' | save_variables old
   new_unit | save_variables new
   data=$(value new ETCD_DATA_DIR) wal=$(value new ETCD_WAL_DIR)
-  # The lists of members count only while a member has no data.
-  changes=$(comm -3 <(assignments "$settings") <(assignments "$stage/files/kvorum.env") | sed -E 's/^\t//; s/=.*//; /^ETCD_(INITIAL_CLUSTER|KVORUM_JOIN)$/d' | uniq | xargs)
   guard_host
   guard_settings
   guard_drop_in

@@ -3,14 +3,19 @@
 //! Source: systemd.exec(5), `EnvironmentFile=`.
 
 use std::ffi::OsString;
+use std::ops::Range;
 use std::os::unix::ffi::OsStringExt as _;
+
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A line that is neither empty nor a comment, with those that continue it.
 pub struct Line {
     /// The file and the line's number.
     place: String,
-    /// Its first word. The rest may be a secret, and is never shown.
-    name: String,
+    /// Its first word, apart from `export`. The rest may be a secret, and is never shown.
+    pub name: String,
+    /// Where it is in the file, with its line break.
+    pub span: Range<usize>,
     /// `None` if systemd drops the line.
     value: Option<Vec<u8>>,
     /// Why the line is not what its author has meant.
@@ -28,7 +33,10 @@ pub fn parse(path: &str, text: &[u8]) -> Vec<Line> {
             .unwrap_or(rest.len());
         let first = rest[..end].trim_ascii();
         let equals = rest[..end].iter().position(|it| *it == b'=');
-        let is_comment = matches!(first.first(), None | Some(b'#' | b';'));
+        // systemd drops a line behind a byte order mark, which makes no difference for a comment.
+        let unmarked = first.strip_prefix(BYTE_ORDER_MARK).unwrap_or(first);
+        let is_comment =
+            matches!(unmarked.first(), None | Some(b'#' | b';')) && !first.contains(&0);
         let value = equals.filter(|_| !is_comment).map(|equals| {
             rest = &rest[equals + 1..];
             take_value(&mut rest)
@@ -36,8 +44,13 @@ pub fn parse(path: &str, text: &[u8]) -> Vec<Line> {
         if value.is_none() {
             rest = rest.get(end + 1..).unwrap_or_default();
         }
+        if before[..before.len() - rest.len()].ends_with(b"\r") {
+            rest = rest.strip_prefix(b"\n").unwrap_or(rest);
+        }
         if !is_comment {
-            let name = first.strip_prefix(b"export ").unwrap_or(first).trim_ascii();
+            let name = unmarked.strip_prefix(b"export");
+            let name = name.filter(|it| it.first().is_some_and(u8::is_ascii_whitespace));
+            let name = name.unwrap_or(unmarked).trim_ascii();
             let name = name
                 .split(|it| b"=: \t".contains(it))
                 .next()
@@ -53,6 +66,7 @@ pub fn parse(path: &str, text: &[u8]) -> Vec<Line> {
             lines.push(Line {
                 place: format!("{path}, line {number}"),
                 name: String::from_utf8_lossy(name).into_owned(),
+                span: text.len() - before.len()..text.len() - rest.len(),
                 mistake: find_mistake(first, value.as_deref()),
                 value,
             });
@@ -72,8 +86,9 @@ fn find_mistake(line: &[u8], value: Option<&[u8]>) -> Option<&'static str> {
             .is_some_and(|it| it.1.contains('='))
     };
     Some(match value.map(str::from_utf8) {
+        _ if line.contains(&0) => "it is not UTF-8 text, so systemd ignores the whole file",
         None if line.starts_with(b"export") => "systemd ignores a line that begins with `export`",
-        None if line.starts_with(b"\xef\xbb\xbf") => {
+        None if line.starts_with(BYTE_ORDER_MARK) => {
             "systemd ignores a line behind a byte order mark"
         }
         None => "systemd ignores it",
@@ -166,7 +181,7 @@ mod tests {
 
     #[test]
     fn each_ineffective_line_is_named_without_its_value() {
-        let cases: [(&[u8], &str, bool); 11] = [
+        let cases: [(&[u8], &str, bool); 12] = [
             (
                 b"export ETCD_A=secret",
                 "f, line 4 (ETCD_A): systemd ignores a line that begins",
@@ -184,6 +199,7 @@ mod tests {
                 true,
             ),
             (b"--name=secret", "line 4: systemd ignores it", true),
+            (b"E\0=\0", "line 4: it is not UTF-8 text", true),
             (b"ETCD_A=secret\xe9", "not UTF-8", true),
             (
                 b"ETCD_A=\"secret\nETCD_B=1",
@@ -209,7 +225,7 @@ mod tests {
         ];
         for (line, expected, is_mistake) in cases {
             let text = [
-                b"# a comment\r\nAWS_REGION='a\nb'\n",
+                b"\xef\xbb\xbf# a comment\r\nAWS_REGION='a\nb'\n",
                 line,
                 b"\nTZ=UTC\nTZ=UTC",
             ]

@@ -8,40 +8,36 @@ use std::path::Path;
 
 use kvorum_cli::{CommandError, environment_file, input};
 
-use crate::files::{file_error, io_error};
+use crate::files::io_error;
 
 pub(crate) type Settings = BTreeMap<String, OsString>;
 
 /// Returns no text for a missing file.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
     match std::fs::read(path) {
-        Ok(text) if text.contains(&0) => Err(file_error(path, &"the file must be saved as UTF-8")),
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("open", path, &error)),
         text => Ok(text.unwrap_or_default()),
     }
 }
 
-/// Returns the settings, and a description of each line that cannot be read.
-pub(crate) fn parse(path: &Path, text: &[u8]) -> (Settings, Vec<String>) {
-    let text = Vec::from_iter(lines(text).map(bare)).concat();
-    let lines = environment_file::parse(&input::display_path(path), &text);
-    let settings = environment_file::variables(&lines).map(|it| (it.0.display().to_string(), it.1));
-    (
-        settings.collect(),
-        environment_file::find_ineffective(&lines).0,
-    )
+/// Returns the settings of the file `path`, or names its first line that systemd would not read as it is meant.
+pub(crate) fn parse(path: &Path, text: &[u8]) -> Result<Settings, CommandError> {
+    let lines = environment_file::parse(&input::display_path(path), text);
+    match environment_file::find_ineffective(&lines).0.first() {
+        Some(mistake) => Err(CommandError::error(format!(
+            "{mistake}\nWrite each setting as NAME=VALUE, on a line of its own, and save the file as UTF-8 without a byte order mark."
+        ))),
+        None => Ok(in_effect(text)),
+    }
 }
 
-fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    text.split_inclusive(|it| b"\r\n".contains(it))
-}
-
-/// Drops what editors and shell users put before a line, and systemd does not accept.
-fn bare(line: &[u8]) -> &[u8] {
-    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
-    line.trim_ascii_start()
-        .strip_prefix(b"export ")
-        .unwrap_or(line)
+/// The settings that systemd takes from `text`.
+pub(crate) fn in_effect(text: &[u8]) -> Settings {
+    let lines = environment_file::parse("", text);
+    let variables = environment_file::variables(&lines);
+    variables
+        .map(|it| (it.0.display().to_string(), it.1))
+        .collect()
 }
 
 pub(crate) fn format(settings: &Settings) -> Vec<u8> {
@@ -49,10 +45,17 @@ pub(crate) fn format(settings: &Settings) -> Vec<u8> {
     settings.iter().flat_map(line).collect()
 }
 
-/// Replaces the lines that set `name`, and keeps all others. An empty `value` only removes them.
+/// Puts `new_line` in the place of each line about the variable `name`, and keeps all others.
+pub(crate) fn replace(text: &mut Vec<u8>, name: &str, new_line: &[u8]) {
+    let lines = environment_file::parse("", text);
+    for line in lines.into_iter().rev().filter(|it| it.name == name) {
+        text.splice(line.span, new_line.iter().copied());
+    }
+}
+
+/// Makes the last line set `name`, and no other. An empty `value` only removes the old lines.
 pub(crate) fn set(text: &mut Vec<u8>, name: &str, value: &OsStr) {
-    let is_other = |line: &&[u8]| !parse("".as_ref(), line).0.contains_key(name);
-    *text = Vec::from_iter(lines(text).filter(is_other)).concat();
+    replace(text, name, b"");
     if !value.is_empty() {
         text.extend(text.last().filter(|it| **it != b'\n').map(|_| b'\n'));
         text.extend(assignment(&format!("{name}="), value));
@@ -89,15 +92,32 @@ mod tests {
 
     #[test]
     fn edited_file_reads_and_changes_like_a_clean_one() {
-        let mut text = "\u{feff}A=1\r\n# why\r\n export B = \"it's\"\rAB=2\nC=3\nA=4".into();
+        let mut text = "\u{feff}# why\r\nA=1\r\n B = \"it's\"\rAB=2\nC='3\nB=3'\nA=4".into();
         set(&mut text, "C", "".as_ref());
         set(&mut text, "D", "$(x) y".as_ref());
         set(&mut text, "A", "5".as_ref());
-        let (settings, mistakes) = parse("f".as_ref(), &text);
         assert_eq!(
-            format(&settings),
+            format(&parse("f".as_ref(), &text).unwrap()),
             b"A=5\nAB=2\nB='it'\"'\"'s'\nD='$(x) y'\n"
         );
-        assert!(mistakes.is_empty() && text.trim_ascii().starts_with(b"# why"));
+        assert!(text.starts_with("\u{feff}# why\r\n B".as_bytes()));
+    }
+
+    #[test]
+    fn line_that_systemd_drops_is_named() {
+        for (text, cause) in [
+            (
+                "A=1\nexport B=2",
+                "f, line 2: systemd ignores a line that begins with `export`",
+            ),
+            (
+                "\u{feff}A=1",
+                "f, line 1: systemd ignores a line behind a byte order mark",
+            ),
+            ("#\0 \0\n", "f, line 1: it is not UTF-8 text"),
+        ] {
+            let failure = parse("f".as_ref(), text.as_bytes()).unwrap_err();
+            assert!(failure.message().starts_with(cause), "{failure:?}");
+        }
     }
 }

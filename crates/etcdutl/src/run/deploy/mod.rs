@@ -5,6 +5,7 @@
 
 mod emergencies;
 mod host;
+mod installed;
 mod wanted;
 
 use std::fs::{File, TryLockError};

@@ -8,6 +8,7 @@ use kvorum_cli::{CommandError, ParsedArgs, print_text};
 use kvorum_proto::comment;
 
 use super::host::Host;
+use super::installed::describe_installed;
 use crate::files::file_error;
 use crate::run::init::environment::is_identity;
 use crate::run::init::hosts::Member;
@@ -15,6 +16,8 @@ use crate::run::init::instructions::{CLUSTER, MEMBER_SETTINGS};
 use crate::run::init::list_directory;
 use crate::run::init::output_files::{FileKind, OutputFiles};
 use crate::settings_file::{self, Settings, is_for_one_use};
+
+const SERVICE_LINES: &str = "service.conf";
 
 pub(super) struct WantedState {
     directory: PathBuf,
@@ -97,17 +100,23 @@ impl WantedState {
         ] {
             for name in list_directory(&folder)? {
                 // Editors leave copies beside the settings.
-                if folder.join(&name).is_file()
-                    && !name.starts_with('.')
-                    && !name.contains(MEMBER_SETTINGS)
-                {
-                    host.send_file(&format!("files/{name}"), &folder.join(name))?;
+                let (path, target) = (folder.join(&name), format!("files/{name}"));
+                if !path.is_file() || name.starts_with('.') || name.contains(MEMBER_SETTINGS) {
+                    continue;
+                }
+                if name == SERVICE_LINES {
+                    // These lines go behind a heading, where systemd would not skip a byte order mark.
+                    let bytes = settings_file::read(&path)?;
+                    host.send_text(&target, encoding_rs::UTF_8.decode(&bytes).0.as_bytes())?;
+                } else {
+                    host.send_file(&target, &path)?;
                 }
             }
         }
         let header = b"# Written by `etcdutl deploy`. Make changes where you run that.\n";
         let text = [header, &settings_file::format(&self.settings[member])[..]].concat();
-        host.send_text("files/kvorum.env", &text)
+        host.send_text("files/kvorum.env", &text)?;
+        describe_installed(host, &self.settings[member])
     }
 }
 
@@ -136,12 +145,7 @@ fn read_with_changes(
     for (name, value) in changes {
         settings_file::set(&mut text, name, value);
     }
-    let (mut settings, mistakes) = settings_file::parse(&path, &text);
-    if let Some(mistake) = mistakes.first() {
-        return Err(CommandError::error(format!(
-            "{mistake}\nWrite each setting as NAME=VALUE, on a line of its own."
-        )));
-    }
+    let mut settings = settings_file::parse(&path, &text)?;
     for (name, value) in &mut settings {
         let problem = if is_for_one_use(name) {
             "must not stay set; use --restore or --recover"

@@ -171,32 +171,25 @@ pub(super) fn client_settings(
 
 /// Rewrites the lines that list the members, and leaves the user's other changes alone. A client's file has no `owner`.
 pub(super) fn with_members(file: &[u8], owner: Option<&Member>, cluster: &[Member]) -> Vec<u8> {
-    let values = [
-        (INITIAL_CLUSTER, initial_cluster(cluster)),
-        (
-            JOIN,
-            owner.map(|it| join_urls(it, cluster)).unwrap_or_default(),
-        ),
-        (ENDPOINTS, endpoints(owner, cluster)),
-    ];
-    let rewrite = |line: &[u8]| {
-        // A former replica has to be a founder in the next restore.
-        if owner.is_some_and(|it| !it.is_replica) && line.starts_with(SERVE_AS_LEARNER.as_bytes()) {
-            return assignment(INITIAL_CLUSTER, &values[0].1);
-        }
-        let found = values
-            .iter()
-            .find(|(name, _)| line.trim_ascii_start().starts_with(name.as_bytes()));
-        match found {
-            // The last member has no other to join, and would warn of the empty variable.
-            Some((_, value)) if value.is_empty() => Vec::new(),
-            Some((name, value)) => assignment(name, value),
-            None => line.to_vec(),
-        }
+    let mut text = file.to_vec();
+    let mut replace = |old: &str, new: &str, value: String| {
+        // The last member has no other to join, and would warn of the empty variable.
+        let line = match value.is_empty() {
+            true => Vec::new(),
+            false => assignment(new, value),
+        };
+        let name = old.trim_start_matches("export ").trim_end_matches('=');
+        settings_file::replace(&mut text, name, &line);
     };
-    file.split_inclusive(|byte| *byte == b'\n')
-        .flat_map(rewrite)
-        .collect()
+    replace(INITIAL_CLUSTER, INITIAL_CLUSTER, initial_cluster(cluster));
+    // A former replica has to be a founder in the next restore.
+    if owner.is_some_and(|it| !it.is_replica) {
+        replace(SERVE_AS_LEARNER, INITIAL_CLUSTER, initial_cluster(cluster));
+    }
+    let others = owner.map(|it| join_urls(it, cluster));
+    replace(JOIN, JOIN, others.unwrap_or_default());
+    replace(ENDPOINTS, ENDPOINTS, endpoints(owner, cluster));
+    text
 }
 
 fn initial_cluster(cluster: &[Member]) -> String {
@@ -222,12 +215,31 @@ fn endpoints(owner: Option<&Member>, cluster: &[Member]) -> String {
 mod tests {
     use super::*;
 
+    /// A list that stayed old would give the hosts different founders in the next restore.
+    #[test]
+    fn member_lists_are_updated_however_their_lines_are_written() {
+        let cluster = super::super::hosts::parse_members("a=10.0.0.1,b=10.0.0.2").unwrap();
+        let list = "ETCD_INITIAL_CLUSTER=a=https://10.0.0.1:2380,b=https://10.0.0.2:2380\n";
+        let endpoints = "export ETCDCTL_ENDPOINTS=https://10.0.0.1:2379,https://10.0.0.2:2379\n";
+        for (old, new) in [
+            ("ETCD_INITIAL_CLUSTER = old\r", list),
+            ("\tETCD_INITIAL_CLUSTER=\"old,\\\nolder\"\r\n", list),
+            (" ETCD_KVORUM_SERVE_AS_LEARNER = true\n", list),
+            ("export\t ETCDCTL_ENDPOINTS='old'\r\n", endpoints),
+            ("ETCDCTL_ENDPOINTS=old\n", endpoints),
+        ] {
+            let file = format!("A=1\r{old}B=2");
+            let file = with_members(file.as_bytes(), Some(&cluster[0]), &cluster);
+            assert_eq!(str::from_utf8(&file), Ok(&*format!("A=1\r{new}B=2")));
+        }
+    }
+
     #[test]
     fn added_member_inherits_common_settings_and_names_the_others() {
         let common =
             "ETCD_NAME=a\nETCD_QUOTA_BACKEND_BYTES=9\nETCD_DATA_DIR=/d\nETCD_KVORUM_RECOVER=t\n";
         let others = ["AWS_REGION=r\nETCD_LOG_LEVEL=warn", "ETCD_LOG_LEVEL=debug"]
-            .map(|own| settings_file::parse("f".as_ref(), format!("{common}{own}").as_bytes()).0);
+            .map(|own| settings_file::in_effect(format!("{common}{own}").as_bytes()));
         let (inherited, left_out) = inherit(&others, false);
         assert_eq!(
             settings_file::format(&inherited),

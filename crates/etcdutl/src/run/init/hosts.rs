@@ -191,7 +191,7 @@ pub(super) fn parse_members(text: &str) -> Result<Vec<Member>, String> {
 }
 
 pub(super) fn parse_member_file(text: &str) -> Result<Vec<Member>, String> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n");
     let mut members = Vec::new();
     for (line, number) in text.split(['\n', '\r']).zip(1..) {
         members.extend(parse_line(line).map_err(|error| format!("line {number}: {error}"))?);
@@ -201,12 +201,7 @@ pub(super) fn parse_member_file(text: &str) -> Result<Vec<Member>, String> {
 }
 
 fn parse_line(line: &str) -> Result<Vec<Member>, String> {
-    let text = line
-        .split('#')
-        .next()
-        .unwrap_or_default()
-        .trim_start_matches('\u{feff}')
-        .trim_start();
+    let text = line.split('#').next().unwrap_or_default().trim_start();
     let replicas = text
         .strip_prefix(REPLICA)
         .filter(|rest| !rest.trim_start().starts_with('='));

@@ -158,7 +158,7 @@ impl Setup {
         )?;
         let read = |directory: PathBuf| {
             let path = directory.join(MEMBER_SETTINGS);
-            settings_file::read(&path).map(|text| settings_file::parse(&path, &text).0)
+            settings_file::parse(&path, &settings_file::read(&path)?)
         };
         let others = self
             .members
@@ -247,6 +247,9 @@ impl Setup {
         for (path, owner) in paths {
             match fs::read(&path) {
                 Ok(old) => {
+                    if path.ends_with(MEMBER_SETTINGS) {
+                        settings_file::parse(&path, &old)?;
+                    }
                     let mut new = environment::with_members(&old, owner, &self.members);
                     let moved = owner
                         .filter(|it| moved == Some(&it.name) && path.ends_with(MEMBER_SETTINGS));
@@ -473,14 +476,15 @@ fn parse_arguments(words: &[String]) -> Result<Vec<Member>, CommandError> {
 
 pub(super) fn read_member_file(directory: &Path) -> Result<(String, Vec<Member>), CommandError> {
     let path = &directory.join(MEMBER_FILE);
-    let text = fs::read_to_string(path).map_err(|error| match error.kind() {
+    let bytes = fs::read(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => file_error(
             path,
             &"no such file\nSet --dir to the directory that `etcdutl init` created.",
         ),
-        ErrorKind::InvalidData => file_error(path, &"the file must be saved as UTF-8"),
         _ => io_error("open", path, &error),
     })?;
+    // Stray bytes do no harm in a comment, and make a name or an address invalid.
+    let text = encoding_rs::UTF_8.decode(&bytes).0.into_owned();
     let members = hosts::parse_member_file(&text).map_err(|error| file_error(path, &error))?;
     Ok((text, members))
 }
