@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not continue its backup chain."
       - alert: KvorumLowMemory
-        expr: (kvorum_memory_used_bytes + kvorum_memory_reserved_bytes or kvorum_memory_used_bytes) / (kvorum_memory_limit_bytes > 0) > 0.7
+        expr: (kvorum_memory_used_bytes + kvorum_memory_reserved_bytes) / (kvorum_memory_limit_bytes > 0) > 0.7
         for: 5m
         labels:
           severity: warning

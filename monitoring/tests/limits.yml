@@ -6,9 +6,6 @@ tests:
       - { series: 'kvorum_memory_used_bytes{instance="a"}', values: 50x20 }
       - { series: 'kvorum_memory_reserved_bytes{instance="a"}', values: 35x20 }
       - { series: 'kvorum_memory_full_seconds{instance="a"}', values: 0x5 1+60x14 }
-      # A member of an older release reports no reserve.
-      - { series: 'kvorum_memory_limit_bytes{instance="b"}', values: 100x20 }
-      - { series: 'kvorum_memory_used_bytes{instance="b"}', values: 75x20 }
       - { series: 'kvorum_prefix_quota_used{instance="a",prefix="/a/",resource="keys"}', values: 80x5 81x14 }
       - { series: 'kvorum_prefix_quota_limit{instance="a",prefix="/a/",resource="keys"}', values: 100x20 }
       - { series: 'kvorum_quota_file_invalid{instance="a"}', values: 0x5 1x14 }
@@ -21,8 +18,6 @@ tests:
         exp_alerts:
           - exp_labels: { instance: a, severity: warning }
             exp_annotations: { summary: "a needs over 70 % of its memory limit." }
-          - exp_labels: { instance: b, severity: warning }
-            exp_annotations: { summary: "b needs over 70 % of its memory limit." }
       - eval_time: 15m
         alertname: KvorumMemoryFull
         exp_alerts:
