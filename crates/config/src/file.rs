@@ -163,8 +163,7 @@ impl ParsedConfigFile {
 
 /// etcd's keys are read as leniently as etcd reads them. Ours need not be.
 fn is_own_key(key: &str) -> bool {
-    key.trim_start_matches("experimental-")
-        .starts_with("kvorum-")
+    key.starts_with("kvorum-")
 }
 
 fn repeated_own_keys(entries: &[YamlMapEntry]) -> impl Iterator<Item = ConfigFileError> {

@@ -196,6 +196,8 @@ fn suggest_key(section: &str, name: &str) -> Option<&'static str> {
         .or_else(|| by_name(&with_side))
         .or_else(|| by_name(name))
         .or_else(|| by_name(&format!("kvorum-{name}")))
+        // A word too many, such as `experimental-`.
+        .or_else(|| by_name(&name[name.find("kvorum-")?..]))
         .or_else(|| find_key(&|flag| section.is_empty() && is_abbreviation(name, flag.file_key)))
         .or_else(|| {
             let here = flags().filter_map(|flag| flag.file_key.strip_prefix(section));

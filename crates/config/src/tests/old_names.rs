@@ -162,7 +162,7 @@ fn own_settings_with_the_experimental_prefix_are_refused_with_their_name() {
     let exit = parse(&["--experimental-kvorum-dashboard=off"], &[]).expect_err("an unknown flag");
     assert!(format!("{exit:?}").contains("use --kvorum-dashboard"));
     let exit = parse_file("experimental-kvorum-dashboard: 'off'").expect_err("an unknown key");
-    assert!(format!("{exit:?}").contains("experimental-kvorum-dashboard"));
+    assert!(format!("{exit:?}").contains("did you mean"));
 }
 
 #[test]
