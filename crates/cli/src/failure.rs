@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::time::SystemTime;
 
-use crate::go;
+use crate::{go, progress};
 
 /// Exit code for general errors, including server errors and unknown commands or flags.
 pub const ERROR: u8 = 1;
@@ -95,7 +95,7 @@ pub fn refuse<T>(message: impl Into<String>) -> Result<T, CommandError> {
 /// Writes a line to stderr in a single write, so that stdout cannot interleave with it. Errors are ignored: a
 /// closed stderr must not stop the command.
 pub fn print_stderr(text: &str) {
-    let _ = io::stderr().write_all(format!("{text}\n").as_bytes());
+    progress::around_message(|| drop(io::stderr().write_all(format!("{text}\n").as_bytes())));
 }
 
 /// Writes a line in etcd's JSON log format to stderr.

@@ -10,12 +10,12 @@
 //! - [`environment_file`]: the settings files of systemd.
 //! - [`completion`]: shell completion.
 //! - [`failure`]: exit codes and error output.
-//! - [`process`]: SIGPIPE and SIGXFSZ handling.
+//! - [`process`]: stop signals, SIGPIPE and SIGXFSZ.
 //! - [`progress`]: progress bars.
 //! - [`json`], [`frame`]: JSON and table output.
 //! - [`go`]: Go-compatible numbers, durations and quoting.
 //!
-//! This crate opens no files or sockets. It only writes to stdout and stderr.
+//! This crate opens no sockets, and no files outside `/proc`. It only writes to stdout and stderr.
 
 pub mod command;
 pub mod completion;
@@ -38,4 +38,4 @@ pub use command::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 pub use failure::{CommandError, print_stderr};
 pub use format::OutputFormat;
 pub use line::ParsedArgs;
-pub use print::{print_bytes, print_text};
+pub use print::{exit_after_failed_write, print_bytes, print_text};

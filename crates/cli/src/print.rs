@@ -4,22 +4,29 @@ use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
 
 use crate::failure::CommandError;
-use crate::{go, input, process};
+use crate::{go, input, process, progress};
 
 const STDOUT_LINK: &str = "/proc/self/fd/1";
 
 /// Writes to stdout and flushes. Exits on failure: silently with SIGPIPE if the pipe is closed, as in
 /// `etcdctl get k | head`, and otherwise with an error.
 pub fn print_bytes(bytes: &[u8]) {
-    let mut out = io::stdout().lock();
-    let Err(error) = out.write_all(bytes).and_then(|()| out.flush()) else {
-        return;
-    };
+    let written = progress::around_result(bytes, || {
+        let mut out = io::stdout().lock();
+        out.write_all(bytes).and_then(|()| out.flush())
+    });
+    if let Err(error) = written {
+        exit_after_failed_write(&error);
+    }
+}
+
+/// Ends the process as [`print_bytes`] does, for a command that writes to stdout itself.
+pub fn exit_after_failed_write(error: &io::Error) -> ! {
     if error.kind() == ErrorKind::BrokenPipe {
         process::exit_with_sigpipe();
     }
     let name = std::fs::read_link(STDOUT_LINK).unwrap_or_else(|_| PathBuf::from("/dev/stdout"));
-    let (name, error) = (input::display_path(&name), go::format_os_error(&error));
+    let (name, error) = (input::display_path(&name), go::format_os_error(error));
     let failure = CommandError::error(format!("write {name}: {error}"));
     failure.print_to_stderr();
     std::process::exit(failure.code.into());

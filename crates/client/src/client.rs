@@ -22,6 +22,7 @@ use crate::endpoint::Endpoint;
 use crate::error::{Code, Error, NO_CONNECTION, NO_LEADER, NOT_FOR_LEARNER, Status};
 use crate::identity::TokenCache;
 use crate::pool::ConnectionPool;
+use crate::transfer::TransferProgress;
 
 /// Value of the `client-api-version` header.
 const API_VERSION: &str = "3.7";
@@ -53,6 +54,8 @@ pub struct Client {
     pub(crate) pool: Arc<ConnectionPool>,
     identity: Arc<TokenCache>,
     timeout: Option<Duration>,
+    /// Set if the timeout applies only to the time without progress.
+    transfer: Option<Arc<TransferProgress>>,
     require_leader: bool,
     retries_writes: bool,
     /// Lowers the configured limit for the unary calls of this clone.
@@ -82,6 +85,7 @@ impl Client {
             identity: Arc::new(TokenCache::new(config.credentials.take())),
             pool: Arc::new(ConnectionPool::new(endpoints, config)),
             timeout: None,
+            transfer: None,
             require_leader: false,
             retries_writes: false,
             response_bytes_max: usize::MAX,
@@ -94,6 +98,16 @@ impl Client {
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
             timeout: Some(timeout),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone for moving much data over a link that may be slow. Its timeout counts only the time in which
+    /// none of its calls receives data, and grows by one second for every 8 KiB of their unanswered requests.
+    #[must_use]
+    pub fn for_transfers(&self) -> Self {
+        Self {
+            transfer: Some(self.transfer.clone().unwrap_or_default()),
             ..self.clone()
         }
     }
@@ -173,9 +187,11 @@ impl Client {
         let Some(limit) = self.timeout else {
             return call.await;
         };
-        timeout(limit, call)
-            .await
-            .unwrap_or_else(|_| Err(self.deadline_error(method)))
+        let result = match &self.transfer {
+            Some(transfer) => transfer.unless_stalled(limit, call).await,
+            None => timeout(limit, call).await.ok(),
+        };
+        result.unwrap_or_else(|| Err(self.deadline_error(method)))
     }
 
     /// Calls any unary method by its path, such as `/grpc.health.v1.Health/Check`. Like a write, the request is sent
@@ -286,7 +302,13 @@ impl Client {
             }
             let failure = match pooled
                 .connection
-                .call_unary(path, &headers, request, self.response_bytes_max)
+                .call_unary(
+                    path,
+                    &headers,
+                    request,
+                    self.response_bytes_max,
+                    self.transfer.clone(),
+                )
                 .await
             {
                 Ok(response) => return Ok(response),
@@ -383,6 +405,7 @@ impl Client {
                 }
                 Err(failure) => return Err(failure.into()),
             };
+            call.transfer.clone_from(&self.transfer);
             call.send_first_message(first, last)?;
             call.token = token;
             return Ok(call);
@@ -428,7 +451,8 @@ impl Client {
         if self.require_leader {
             headers.insert("hasleader", HeaderValue::from_static("true"));
         }
-        if let Some(timeout) = self.timeout {
+        // A server would end a transfer at this deadline, however well it progresses.
+        if let Some(timeout) = self.timeout.filter(|_| self.transfer.is_none()) {
             // gRPC allows eight digits, which is about a day in milliseconds.
             let milliseconds = timeout.as_millis().clamp(1, 99_999_999);
             if let Ok(value) = HeaderValue::from_str(&format!("{milliseconds}m")) {

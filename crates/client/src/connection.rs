@@ -25,6 +25,7 @@ use crate::dial::within_dial_timeout;
 use crate::endpoint::Endpoint;
 use crate::error::{Code, Error, Status};
 use crate::liveness::{Liveness, ObservedSocket, ReadCounter, WaitStart, wait_for_server_settings};
+use crate::transfer::{TransferProgress, Upload};
 
 /// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
@@ -132,6 +133,8 @@ impl EndpointConnection {
             response_bytes_max: self.config.response_bytes_max,
             connection: self.clone(),
             wait: None,
+            transfer: None,
+            uploads: None,
             token: None,
         })
     }
@@ -142,8 +145,10 @@ impl EndpointConnection {
         headers: &HeaderMap,
         request: &impl Message,
         response_bytes_max: usize,
+        transfer: Option<Arc<TransferProgress>>,
     ) -> Result<A, CallError> {
         let mut call = self.start_call(path, headers).await?;
+        call.transfer = transfer;
         call.response_bytes_max = call.response_bytes_max.min(response_bytes_max);
         call.send_first_message(request, true)?;
         let response = call.receive().await?;
@@ -221,6 +226,10 @@ pub(crate) struct GrpcCall {
     connection: EndpointConnection,
     /// Set from sending a request until a response message arrives.
     wait: Option<WaitStart>,
+    /// Set if the call is part of a transfer.
+    pub(crate) transfer: Option<Arc<TransferProgress>>,
+    /// The request of a transfer, as its client and its connection count it until the response begins.
+    uploads: Option<[Upload; 2]>,
     /// The auth token that the call was sent with, so that it can be invalidated if rejected.
     pub(crate) token: Option<HeaderValue>,
 }
@@ -275,6 +284,10 @@ impl GrpcCall {
         frame.extend_from_slice(message);
         self.wait
             .get_or_insert_with(|| self.connection.liveness.start_wait());
+        if let Some(transfer) = &self.transfer {
+            let counters = [&transfer.uploads, &self.connection.liveness.uploads];
+            self.uploads = Some(counters.map(|it| it.begin(length)));
+        }
         let sent = self.send.send_data(frame.freeze(), last);
         sent.map_err(|error| self.connection.classify_h2_error(&error))
     }
@@ -315,6 +328,10 @@ impl GrpcCall {
                         // iteration detects.
                         let _ = body.flow_control().release_capacity(chunk.len());
                         self.buffer.extend_from_slice(&chunk);
+                        if let Some(transfer) = &self.transfer {
+                            transfer.note_data();
+                            self.uploads = None;
+                        }
                     }
                     None => {
                         let trailers = body.trailers().await.map_err(classify)?;

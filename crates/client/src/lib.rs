@@ -31,11 +31,9 @@
 mod auth;
 #[doc(hidden)]
 pub mod bulk;
-pub mod chain;
 mod client;
 mod config;
 mod connection;
-mod deprecated;
 mod dial;
 mod diff;
 mod discovery;
@@ -60,16 +58,13 @@ mod recipes;
 mod relay;
 mod snapshot;
 mod tls;
-pub mod trust;
+mod transfer;
 mod txn;
 mod undo;
-pub mod verifier_override;
 mod watch;
 
 pub use client::Client;
 pub use config::Config;
-#[expect(deprecated, reason = "released programs use these names")]
-pub use deprecated::{Observer, judged, look_up_address, look_up_service};
 pub use diff::{Diff, KeyChange};
 pub use discovery::{
     SrvPreference, discover, discover_with_preferences, look_up_srv, reverse_lookup,

@@ -16,6 +16,8 @@ use kvorum_net::handshake::{Filtered, ReadFilter};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::transfer::Uploads;
+
 /// Minimum interval between HTTP/2 pings. Servers disconnect clients that ping more often than every five
 /// seconds.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
@@ -29,6 +31,8 @@ pub(crate) struct Liveness {
     /// Number of reads from the socket.
     reads: AtomicU64,
     is_retired: AtomicBool,
+    /// The requests of transfers, which a ping has to wait behind.
+    pub(crate) uploads: Uploads,
 }
 
 /// The moment at which a call began to wait for a response.
@@ -79,12 +83,14 @@ impl Liveness {
                 continue;
             }
             let mut pong = std::pin::pin!(pings.ping(Ping::opaque()));
+            let mut heard_at = Instant::now();
             loop {
                 let wait = self.start_wait();
                 match timeout(limit, &mut pong).await {
                     Ok(Ok(_)) => break,
                     // On a slow link, the pong is queued behind megabytes of a download.
-                    Err(_) if !self.is_silent_since(&wait) => {}
+                    Err(_) if !self.is_silent_since(&wait) => heard_at = Instant::now(),
+                    Err(_) if heard_at.elapsed() < self.uploads.time_needed() => {}
                     _ => return,
                 }
             }

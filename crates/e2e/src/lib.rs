@@ -47,5 +47,6 @@ pub mod rng;
 pub mod server;
 pub mod small_disk;
 mod socket_inode;
+pub mod terminal;
 pub mod transcript;
 pub mod warnings;

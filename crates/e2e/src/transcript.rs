@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::process::{BackgroundProcess, run_to_completion};
 use crate::server::SingleMemberServer;
+use crate::terminal::TerminalProcess;
 
 /// etcdctl's output formats.
 pub const OUTPUT_FORMATS: [&str; 5] = ["simple", "fields", "json", "protobuf", "table"];
@@ -48,6 +49,7 @@ pub struct EtcdctlScriptRunner {
     server: SingleMemberServer,
     /// The most recently granted lease ID, in hex.
     lease: String,
+    is_on_terminal: bool,
 }
 
 struct EtcdctlScriptLine {
@@ -65,6 +67,16 @@ impl EtcdctlScriptRunner {
             release,
             server,
             lease: String::new(),
+            is_on_terminal: false,
+        }
+    }
+
+    /// Gives each command a pseudo-terminal for both outputs, in place of two pipes.
+    #[must_use]
+    pub fn on_terminal(self) -> Self {
+        Self {
+            is_on_terminal: true,
+            ..self
         }
     }
 
@@ -149,6 +161,9 @@ impl EtcdctlScriptRunner {
             command.env("ETCDCTL_COMMAND_TIMEOUT", COMMAND_TIMEOUT);
         }
         command.args(&line.arguments);
+        if self.is_on_terminal {
+            return run_on_terminal(command, line);
+        }
         let Some(until) = line.until else {
             let outcome = run_to_completion(&mut command, &line.input, LIMIT);
             let mut text = outcome.stdout;
@@ -213,6 +228,29 @@ impl EtcdctlScriptRunner {
             }
             _ => text,
         }
+    }
+}
+
+fn run_on_terminal(command: Command, line: &EtcdctlScriptLine) -> String {
+    let mut process = TerminalProcess::spawn(command, Some(&line.input));
+    let (code, output) = match line.until {
+        Some(until) => {
+            process.read_until(|output| output.matches('\n').count() >= until);
+            (Some(0), process.output())
+        }
+        None => {
+            let (status, output) = process.finish();
+            (status.code(), output)
+        }
+    };
+    let output = output.replace("\r\n", "\n");
+    let lines = output
+        .split_inclusive('\n')
+        .take(line.until.unwrap_or(usize::MAX));
+    let text = String::from_iter(lines.filter(|line| !line.starts_with("{\"level\"")));
+    match code {
+        Some(0) => text,
+        _ => format!("failed with {code:?}\n{text}"),
     }
 }
 

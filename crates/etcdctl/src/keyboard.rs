@@ -4,14 +4,18 @@ use std::io::{Read as _, stdin};
 
 use rustix::termios::{LocalModes, tcgetpgrp};
 
-use crate::password::{DisabledModes, wait_for_termination_signal};
+use crate::password::DisabledModes;
+use crate::signals::ShutdownSignal;
 
 /// Waits for `q` or a signal. Never returns if standard input is no terminal.
 pub(crate) async fn wait_for_quit() {
     // A job in the background would be stopped for changing the modes.
     let is_in_foreground = tcgetpgrp(stdin()) == Ok(rustix::process::getpgrp());
-    let single_keys = || DisabledModes::new(LocalModes::ICANON | LocalModes::ECHO);
-    let Some(_terminal) = is_in_foreground.then(single_keys).flatten() else {
+    let Some(Ok(mut stop)) = is_in_foreground.then(ShutdownSignal::of_any_kind) else {
+        return std::future::pending().await;
+    };
+    let Some(_terminal) = DisabledModes::new(LocalModes::ICANON | LocalModes::ECHO) else {
+        drop(stop);
         return std::future::pending().await;
     };
     let read = || {
@@ -23,6 +27,6 @@ pub(crate) async fn wait_for_quit() {
     };
     tokio::select! {
         Ok(true) = tokio::task::spawn_blocking(read) => {}
-        () = wait_for_termination_signal() => {}
+        () = stop.wait_for_signal() => {}
     }
 }

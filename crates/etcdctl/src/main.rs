@@ -19,6 +19,7 @@ mod output;
 mod password;
 mod run;
 mod settings;
+mod signals;
 mod v2;
 
 use std::process::ExitCode;
@@ -34,7 +35,7 @@ fn main() -> ExitCode {
 }
 
 fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
-    process::ignore_sigxfsz().map_err(|error| CommandError::error(error.to_string()))?;
+    process::prepare_signals().map_err(|error| CommandError::error(error.to_string()))?;
     if let Some(candidates) = completion::handle_completion_request(&commands::TOOL, arguments) {
         print_text(&candidates);
         return Ok(());

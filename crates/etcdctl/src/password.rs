@@ -4,7 +4,8 @@ use std::io::{BufRead as _, Write as _};
 
 use kvorum_cli::CommandError;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
-use tokio::signal::unix::{SignalKind, signal};
+
+use crate::signals::ShutdownSignal;
 
 const INTERRUPTED_EXIT_CODE: i32 = 255;
 
@@ -14,6 +15,7 @@ const INTERRUPTED_EXIT_CODE: i32 = 255;
 /// The input cannot be read.
 pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
     let mut out = std::io::stdout();
+    let mut stop = ShutdownSignal::of_any_kind().map_err(|it| it.message().to_owned())?;
     // Disable echo first: a script starts typing as soon as it sees the prompt.
     let no_echo = DisabledModes::new(LocalModes::ECHO);
     // The password can be read even if the prompt cannot be written.
@@ -24,7 +26,7 @@ pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
     });
     let line = tokio::select! {
         line = read => line,
-        () = wait_for_termination_signal() => {
+        () = stop.wait_for_signal() => {
             drop(no_echo);
             std::process::exit(INTERRUPTED_EXIT_CODE);
         }
@@ -48,22 +50,6 @@ pub(crate) async fn split_or_prompt_password<'a>(
         Some((user, password)) => (user, password.to_owned()),
         None => (user, prompt_password(prompt).await.map_err(failed)?),
     })
-}
-
-pub(crate) async fn wait_for_termination_signal() {
-    let kinds = [
-        SignalKind::interrupt(),
-        SignalKind::terminate(),
-        SignalKind::hangup(),
-    ];
-    let [Ok(mut interrupt), Ok(mut terminate), Ok(mut hangup)] = kinds.map(signal) else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-        _ = hangup.recv() => {}
-    }
 }
 
 /// Disables modes of the terminal until dropped, without discarding typed-ahead input.

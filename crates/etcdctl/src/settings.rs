@@ -144,13 +144,13 @@ impl GlobalSettings {
     }
 
     /// Connects for calls that have no timeout in etcd, and may take longer than the default of
-    /// `--command-timeout`.
+    /// `--command-timeout`. Only the time without progress counts.
     ///
     /// # Errors
     /// See [`GlobalSettings::connect_without_timeout`].
     pub(crate) async fn connect_with_response_timeout(&self) -> Result<Client, CommandError> {
         let client = self.connect_without_timeout().await?;
-        Ok(client.with_timeout(self.response_timeout()))
+        Ok(client.with_timeout(self.response_timeout()).for_transfers())
     }
 
     /// Connects for calls limited by `--command-timeout`.
@@ -160,6 +160,19 @@ impl GlobalSettings {
     pub(crate) async fn connect_with_timeout(&self) -> Result<Client, CommandError> {
         let client = self.new_client()?;
         self.log_in(&client).await.map_err(connection_failure)
+    }
+
+    /// Like [`Self::connect_with_timeout`], for a command that may move much data. Unless the user has set
+    /// `--command-timeout`, only the time without progress counts.
+    ///
+    /// # Errors
+    /// An endpoint is invalid or authentication fails.
+    pub(crate) async fn connect_for_keys(&self) -> Result<Client, CommandError> {
+        let client = self.connect_with_timeout().await?;
+        Ok(match self.is_command_timeout_set {
+            true => client,
+            false => client.for_transfers(),
+        })
     }
 
     /// Connects with the same settings, except for endpoint, TLS and credentials.

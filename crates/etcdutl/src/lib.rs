@@ -41,7 +41,7 @@ pub use saved_keys::{
 /// The arguments are invalid, or the command fails.
 pub fn parse_and_run(arguments: &[Vec<u8>]) -> Result<(), CommandError> {
     progress::observe(|it| progress::draw_or_log(it, log::progress));
-    process::ignore_sigxfsz().map_err(|error| CommandError::error(error.to_string()))?;
+    process::prepare_signals().map_err(|error| CommandError::error(error.to_string()))?;
     if let Some(candidates) = completion::handle_completion_request(&commands::TOOL, arguments) {
         print_text(&candidates);
         return Ok(());

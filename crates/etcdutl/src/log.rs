@@ -4,8 +4,7 @@
 use std::fmt::Display;
 use std::time::SystemTime;
 
-use kvorum_cli::go;
-use kvorum_cli::progress::print_above_bar;
+use kvorum_cli::{go, print_stderr};
 
 #[must_use = "nothing is logged without `write`"]
 pub(crate) struct LogLine {
@@ -55,6 +54,6 @@ impl LogLine {
         if !self.fields.is_empty() {
             text += &format!("\t{{{}}}", self.fields.join(", "));
         }
-        print_above_bar(&text);
+        print_stderr(&text);
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn run_member_and_flush_logs(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()?;
-    let is_starting = exit_on_stop_signal_if_init()?;
+    let is_starting = exit_on_stop_signal_if_init(|_| 0)?;
     let on_lock = damage::record_damage_before_exit;
     let opened = match Opened::new(config.clone(), Host::Binary { on_lock }) {
         Err(error) if is_removal(&error) => {

@@ -3,6 +3,7 @@
 
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 
 use crate::huge_pages::DeferredHugePages;
 use crate::member::{ExitReason, run_member_and_flush_logs};
@@ -36,6 +37,8 @@ pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString
     if let Some(code) = proxies::run_proxy_if_requested(arguments) {
         return code;
     }
+    // A check or a plan that was stopped must not seem to have passed. Without the handlers, both still work.
+    let is_preparing = signals::exit_on_stop_signal_if_init(|signal| 128 + signal);
     if let Some(code) = packaged::adopt_packaged_settings(arguments, &variables) {
         return code;
     }
@@ -69,6 +72,9 @@ pub(crate) fn run(arguments: &[OsString], mut variables: Vec<(OsString, OsString
     }
     for line in &parsed.notices {
         line.write();
+    }
+    if let Ok(is_preparing) = is_preparing {
+        is_preparing.store(false, Ordering::SeqCst);
     }
     let outcome = run_member_or_v2_proxy(&parsed.config, deferred_huge_pages);
     report_exit(&parsed.config, outcome)

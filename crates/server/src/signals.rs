@@ -27,13 +27,14 @@ pub(crate) fn ignore_sigxfsz() {
 
 /// Lets a stop signal end PID 1, as it ends any other process, while the returned flag is set. Otherwise a container
 /// that waits to join could do so after it was told to stop.
-pub(crate) fn exit_on_stop_signal_if_init() -> io::Result<Arc<AtomicBool>> {
+/// `status` gives the exit status for a signal's number.
+pub(crate) fn exit_on_stop_signal_if_init(status: fn(i32) -> i32) -> io::Result<Arc<AtomicBool>> {
     let is_enabled = Arc::new(AtomicBool::new(true));
     if std::process::id() == INIT_PROCESS {
         for signal in [StopSignal::Terminate, StopSignal::Interrupt] {
             signal_hook::flag::register_conditional_shutdown(
                 signal.number(),
-                0,
+                status(signal.number()),
                 Arc::clone(&is_enabled),
             )?;
         }

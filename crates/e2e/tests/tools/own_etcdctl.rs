@@ -85,6 +85,42 @@ fn etcdctl_formats_and_auth_match_official_on_older_servers() {
     }
 }
 
+/// Only an error may differ there, by the hints that follow it.
+#[test]
+fn commands_match_official_etcdctl_on_a_terminal() {
+    let Some(official) = third_party_file("etcd-3.7.1", "etcdctl") else {
+        return;
+    };
+    for script in [API_SCRIPT, FORMATS_SCRIPT, AUTH_SCRIPT] {
+        let record = move |tool| {
+            let server = SingleMemberServer::start(ServerUnderTest::Kvorum, &["--bcrypt-cost=4"]);
+            let server = server.expect("Kvorum is built");
+            server.wait_storage_version();
+            let runner = EtcdctlScriptRunner::new(tool, RELEASE, server).on_terminal();
+            Vec::from_iter(
+                runner
+                    .run_script(script)
+                    .iter()
+                    .map(|it| without_extensions(it)),
+            )
+        };
+        let official = official.clone();
+        let expected = thread::spawn(move || record(official));
+        let mut actual = record(peers::kvorum_etcdctl_binary());
+        let expected = expected.join().expect("the official tool runs");
+        for (ours, theirs) in actual.iter_mut().zip(&expected) {
+            if theirs.contains("\nfailed with ") && ours.starts_with(theirs) {
+                ours.clone_from(theirs);
+            }
+        }
+        assert_same_transcripts(
+            ("official", Some(expected)),
+            ("ours", Some(actual)),
+            "terminal",
+        );
+    }
+}
+
 fn record_transcript(tool: PathBuf, subject: ServerUnderTest, script: &str) -> Option<Vec<String>> {
     // A login has to fit into the tools' dial timeout, also on a busy machine.
     let server = SingleMemberServer::start(subject, &["--bcrypt-cost=4"])?;

@@ -1,12 +1,9 @@
 //! Tests the terminal features of our etcdctl: progress bars, hints, password prompts and completion. Piped
 //! output stays plain.
 
-use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -15,29 +12,13 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::{self, ServerUnderTest};
 use kvorum_e2e::process::{ProcessOutput, run_to_completion};
 use kvorum_e2e::server::{SingleMemberServer, create_temp_dir, free_port};
+use kvorum_e2e::terminal::TerminalProcess;
 use kvorum_e2e::warnings::{self, causes};
-use rustix::fs::OFlags;
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
 on_each_server!(password_is_prompted_twice_without_echo);
 
 /// A timeout long enough for the slowest command, which writes 10,000 values.
 const TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Opens a pseudo-terminal. Returns the master side and the side for the child process.
-fn open_pty() -> (OwnedFd, File) {
-    let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-    grantpt(&master).expect("grantpt succeeds");
-    unlockpt(&master).expect("unlockpt succeeds");
-    let name = ptsname(&master, Vec::new()).expect("ptsname succeeds");
-    let name = name.to_str().expect("a path in ASCII");
-    let mut options = File::options();
-    // Without `O_NOCTTY`, a session leader would acquire the pty as its controlling terminal and get SIGHUP
-    // when it closes.
-    options.custom_flags(OFlags::NOCTTY.bits().cast_signed());
-    let program = options.read(true).write(true).open(name);
-    (master, program.expect("the pty opens"))
-}
 
 fn etcdctl_command(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new(peers::kvorum_etcdctl_binary());
@@ -50,43 +31,15 @@ fn run_piped(endpoint: &str, arguments: &[&str]) -> ProcessOutput {
 }
 
 /// Types one line of `typed` at each prompt. Returns the exit code and the terminal output.
-fn run_on_terminal(mut command: Command, typed: &str) -> (Option<i32>, String) {
-    let (master, program) = open_pty();
-    let side = || Stdio::from(program.try_clone().expect("a handle"));
-    let mut child = command
-        .stdin(side())
-        .stdout(side())
-        .stderr(side())
-        .spawn()
-        .expect("the process starts");
-    // Reads end only when every handle to the child's side is closed.
-    drop(command);
-    drop(program);
-    let mut master = File::from(master);
-    let mut writer = master.try_clone().expect("a handle");
-    let mut lines = typed
-        .lines()
-        .map(str::to_owned)
-        .collect::<Vec<_>>()
-        .into_iter();
-    let mut output = Vec::new();
-    let mut buffer = [0; 4096];
-    let mut answered = 0;
-    // A closed pty reports EIO rather than end of file.
-    while let Ok(length @ 1..) = master.read(&mut buffer) {
-        output.extend_from_slice(&buffer[..length]);
-        let prompts = String::from_utf8_lossy(&output).matches(": ").count();
-        while answered < prompts {
-            answered += 1;
-            if let Some(line) = lines.next() {
-                writer
-                    .write_all(format!("{line}\n").as_bytes())
-                    .expect("the pty is writable");
-            }
+fn run_on_terminal(command: Command, typed: &str) -> (Option<i32>, String) {
+    let mut process = TerminalProcess::spawn(command, None);
+    for (answered, line) in typed.lines().enumerate() {
+        if process.read_until(|output| output.matches(": ").count() > answered) {
+            process.type_line(line);
         }
     }
-    let status = child.wait().expect("the child process exists");
-    (status.code(), String::from_utf8_lossy(&output).into_owned())
+    let (status, output) = process.finish();
+    (status.code(), output)
 }
 
 #[test]
@@ -140,66 +93,46 @@ fn refusal_is_not_called_a_lost_connection() {
     );
 }
 
+/// Guards against bars in the line of a result, which scripts read through `kubectl exec -t`.
 #[test]
-fn etcdutl_shows_progress_only_on_terminal() {
+fn results_of_offline_commands_are_the_same_on_a_terminal() {
     let archive = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/testdata/release-0.2.0/backup.tar.xz"
     );
     let folders = [create_temp_dir(), create_temp_dir()];
-    for (line, steps) in [
-        (
-            r#"tar -xf "$1"; "$0" backup export 'back up' -i key.txt -o out.db"#,
-            &[
-                "Loading the base [",
-                "Replaying the log [",
-                "Writing the snapshot [",
-            ][..],
-        ),
-        (
-            r#""$0" snapshot restore out.db --data-dir d"#,
-            &["Checking the snapshot [", "Importing the database"],
-        ),
-        (
-            r#""$0" snapshot status out.db"#,
-            &["Reading the keys", "Hashing the database"],
-        ),
-        (
-            r#""$0" hashkv out.db"#,
-            &["Checking the records", "Hashing the keys"],
-        ),
-        (
-            r#""$0" migrate --data-dir d --to-etcd 3.7"#,
-            &[
-                "Reading the WAL",
-                "Loading the index",
-                "Writing the database",
-            ],
-        ),
-        (
-            r#""$0" migrate --data-dir d --target-version 3.6 --force"#,
-            &["Writing the database"],
-        ),
+    for line in [
+        // The last line has a number that follows the clock.
+        r#"tar -xf "$2"; "$0" backup export 'back up' -i key.txt -o out.db | sed '$d'"#,
+        r#""$0" snapshot restore out.db --data-dir d"#,
+        r#""$0" snapshot status out.db"#,
+        r#""$0" snapshot status out.db -w json"#,
+        r#""$0" snapshot status out.db -w table"#,
+        r#""$0" hashkv out.db -w json"#,
+        r#""$1" snapshot status out.db -w json"#,
+        r#""$1" du --from out.db"#,
+        r#""$0" migrate --data-dir d --to-etcd 3.7"#,
+        r#""$0" migrate --data-dir d --target-version 3.6 --force"#,
     ] {
         let [shown, mut piped] = folders.each_ref().map(|folder| {
             let mut command = Command::new("sh");
             command
                 .current_dir(folder)
                 .args(["-c", line])
-                .arg(peers::kvorum_etcdutl_binary())
+                .args([
+                    peers::kvorum_etcdutl_binary(),
+                    peers::kvorum_etcdctl_binary(),
+                ])
                 .arg(archive);
             command
         });
         let (code, output) = run_on_terminal(shown, "");
-        assert!(
-            code == Some(0) && steps.iter().all(|step| output.contains(step)),
-            "{output}"
-        );
         let piped = run_to_completion(&mut piped, "", TIMEOUT);
-        assert!(
-            piped.code == Some(0) && !piped.stderr.contains('\r'),
-            "{piped:?}"
-        );
+        assert_eq!((code, piped.code), (Some(0), Some(0)), "{output}");
+        assert!(!piped.stderr.contains('\r'), "{piped:?}");
+        for result in piped.stdout.lines() {
+            assert!(output.lines().any(|it| it == result), "{line}: {output:?}");
+        }
     }
     for folder in folders {
         std::fs::remove_dir_all(folder).expect("the folder is removable");
@@ -255,38 +188,6 @@ fn tls_errors_get_specific_hints() {
         assert!(is_shown, "{hint}");
     }
     std::fs::remove_dir_all(folder).unwrap();
-}
-
-#[test]
-fn progress_bar_appears_only_on_terminal() {
-    let Some(server) = SingleMemberServer::start(ServerUnderTest::Official371, &[]) else {
-        return;
-    };
-    let folder = create_temp_dir();
-    let file = folder.join("snapshot");
-    let file = file.to_str().expect("UTF-8");
-    let endpoint = server.endpoint();
-    for arguments in [
-        &["snapshot", "save", file][..],
-        &[
-            "check",
-            "datascale",
-            "--load=s",
-            "--auto-compact",
-            "--auto-defrag",
-        ],
-    ] {
-        let (code, output) = run_on_terminal(etcdctl_command(&endpoint, arguments), "");
-        assert_eq!(code, Some(0), "{output}");
-        assert!(
-            output.replace("Downloading ", "").contains("\r\x1b[K[") && output.contains("% "),
-            "{output}"
-        );
-        let outcome = run_piped(&endpoint, arguments);
-        assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
-        assert!(!(outcome.stdout + &outcome.stderr).contains('\x1b'));
-    }
-    let _ = std::fs::remove_dir_all(folder);
 }
 
 #[test]

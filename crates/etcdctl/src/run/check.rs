@@ -17,9 +17,9 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::load_settings;
-use super::session::ShutdownSignal;
 use crate::failure::from_client_error;
 use crate::settings::GlobalSettings;
+use crate::signals::ShutdownSignal;
 
 const PERF_DURATION: Duration = Duration::from_secs(60);
 /// Timeout of each cleanup step after `check perf` or `check datascale`.
@@ -320,7 +320,7 @@ async fn run_perf_load(check: &LoadTestContext) -> Result<PutStats, CommandError
     });
     let started = Instant::now();
     let mut report = PutStats::default();
-    let mut bar = ProgressBar::new("seconds", PERF_DURATION.as_secs());
+    let bar = ProgressBar::new("Writing", "seconds", PERF_DURATION.as_secs());
     let mut is_offering = true;
     loop {
         tokio::select! {
@@ -372,7 +372,7 @@ pub(crate) async fn check_datascale(mut line: ParsedArgs) -> Result<(), CommandE
         }
     });
     let mut report = PutStats::default();
-    let mut bar = ProgressBar::new("pairs", pairs);
+    let bar = ProgressBar::new("Writing", "pairs", pairs);
     while let Some(result) = results.recv().await {
         report.record_result(result);
         bar.set_position(report.request_count());

@@ -12,7 +12,7 @@ use kvorum_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 
 use super::if_lock::{fence_from_flag, from_fence_error};
-use super::{is_serializable, load_settings_and_connect_with_timeout};
+use super::{is_serializable, load_settings, load_settings_and_connect_with_timeout};
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply, Printer};
 use crate::settings::GlobalSettings;
@@ -24,7 +24,8 @@ const DELETE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = put_request(&line, read_stdin)?;
-    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let settings = load_settings(&mut line).await?;
+    let (printer, client) = (settings.printer, settings.connect_for_keys().await?);
     let response = match fence_from_flag(&line, &client).await? {
         Some(fence) => fence.put(&client, request).await.map_err(from_fence_error),
         None => client.put(&request).await.map_err(from_client_error),
@@ -78,7 +79,7 @@ pub(super) async fn get_at_once(
     settings: &GlobalSettings,
     request: &RangeRequest,
 ) -> Result<(), CommandError> {
-    let client = settings.connect_with_timeout().await?;
+    let client = settings.connect_for_keys().await?;
     let response = match line.bool_flag("stream") {
         true => client.range_stream(request).await,
         false => client.range(request).await,
@@ -210,7 +211,8 @@ fn revision_bounds_from_flags(
 
 pub(crate) async fn delete(mut line: ParsedArgs) -> Result<(), CommandError> {
     let request = delete_request_with_range_warning(&line).await?;
-    let (printer, client) = load_settings_and_connect_with_timeout(&mut line).await?;
+    let settings = load_settings(&mut line).await?;
+    let (printer, client) = (settings.printer, settings.connect_for_keys().await?);
     let response = match fence_from_flag(&line, &client).await? {
         Some(fence) => fence
             .delete(&client, request)

@@ -64,7 +64,7 @@ pub(crate) async fn make_mirror(mut line: ParsedArgs) -> Result<(), CommandError
         false => prefix.clone(),
     };
     let writer = MirrorWriter {
-        destination: dest_client.with_write_retries(),
+        destination: dest_client.with_write_retries().for_transfers(),
         prefix: prefix.clone().into(),
         dest_prefix: dest_prefix.into(),
         max_operations,
@@ -104,7 +104,8 @@ impl MirrorWriter {
     ) -> Result<std::convert::Infallible, Error> {
         let mut bar = None;
         while let Some(page) = mirror.next_page().await? {
-            let bar = bar.get_or_insert_with(|| ProgressBar::new("keys", mirror.count()));
+            let bar =
+                bar.get_or_insert_with(|| ProgressBar::new("Copying", "keys", mirror.count()));
             self.put_page_to_destination(page).await?;
             bar.set_position(self.total.load(Ordering::Relaxed));
         }

@@ -4,20 +4,25 @@
 
 use std::convert::Infallible;
 use std::ffi::OsString;
+use std::fs::File;
+use std::io;
 use std::os::unix::ffi::OsStringExt as _;
+use std::process::ExitStatus;
 
 use bytes::Bytes;
 use kvorum_client::{Client, Election, ElectionObserver, Error, Mutex, Session};
 use kvorum_proto::etcdserverpb::RangeRequest;
-use rustix::process::{Pid, kill_process};
+use rustix::process::{Pid, Signal, getpgrp, kill_process};
+use rustix::termios::tcgetpgrp;
 use tokio::process::Child;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{format_exit_status, load_settings, spawn_user_command};
 use crate::failure::from_client_error;
 use crate::output::PrintableReply;
 use crate::settings::GlobalSettings;
+use crate::signals::ShutdownSignal;
 use kvorum_cli::failure::{ERROR, refuse};
+use kvorum_cli::process::SIGINT;
 use kvorum_cli::{CommandError, ParsedArgs, go};
 
 /// Session TTL in seconds for `elect`, and for `lock` if `--ttl` is not positive.
@@ -28,30 +33,6 @@ const ELECT_EXPIRED: &str = "elect: session expired";
 /// Exit code if the child was killed by a signal, as in Go.
 const KILLED: u8 = 255;
 const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
-
-/// Listens for SIGINT and SIGTERM.
-pub(super) struct ShutdownSignal {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl ShutdownSignal {
-    pub(super) fn new() -> Result<Self, CommandError> {
-        kvorum_cli::process::note_own_handler();
-        let listen = |kind| signal(kind).map_err(|error| CommandError::error(error.to_string()));
-        Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-        })
-    }
-
-    pub(super) async fn wait_for_signal(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
-}
 
 /// A client without a timeout, for the wait in the queue, and the settings that limit all other steps.
 struct Cluster {
@@ -140,7 +121,7 @@ pub(crate) async fn lock(mut line: ParsedArgs) -> Result<(), CommandError> {
     let Ok(mutex) =
         queued.map_err(|error| cluster.wait_error(error, "mutex: session is expired"))?;
     if !command.is_empty() {
-        return run_command_holding_lock(&cluster, session, mutex, &command).await;
+        return run_command_holding_lock(&cluster, session, mutex, &command, &mut stop).await;
     }
     cluster
         .print_held_key(mutex.key_bytes(), "lock lost on init")
@@ -159,6 +140,7 @@ async fn run_command_holding_lock(
     mut session: Session,
     mutex: Mutex,
     command: &[Vec<u8>],
+    stop: &mut ShutdownSignal,
 ) -> Result<(), CommandError> {
     let key = OsString::from_vec(mutex.key_bytes().to_vec());
     let variables = vec![
@@ -169,12 +151,12 @@ async fn run_command_holding_lock(
         Err(error) => Err(error),
         Ok(mut child) => tokio::select! {
             biased;
-            exit = child.wait() => exit.map_err(|error| go::format_os_error(&error)),
+            exit = wait_and_pass_signals_on(&mut child, stop) => exit.map_err(|error| go::format_os_error(&error)),
             () = until_lost(&mut session, mutex.lost()) => {
                 cluster.loss_error(&format!("{LOCK_LOST}; terminating the command")).print_to_stderr();
-                send_sigterm(&child);
+                send_signal(&child, Signal::TERM);
                 // The lock was lost, so fail regardless of the command's exit status.
-                let _ = child.wait().await;
+                let _ = wait_and_pass_signals_on(&mut child, stop).await;
                 return Err(CommandError::silent(ERROR));
             }
         },
@@ -201,11 +183,30 @@ async fn run_command_holding_lock(
     }
 }
 
-fn send_sigterm(child: &Child) {
+/// The lock has to outlast the command, so a stop signal ends this process only by ending the command.
+async fn wait_and_pass_signals_on(
+    child: &mut Child,
+    stop: &mut ShutdownSignal,
+) -> io::Result<ExitStatus> {
+    let is_in_foreground = || File::open("/dev/tty").is_ok_and(|it| tcgetpgrp(it) == Ok(getpgrp()));
+    loop {
+        tokio::select! {
+            exit = child.wait() => return exit,
+            signal = stop.take_to_pass_on() => match signal {
+                // The terminal has sent Ctrl-C to the command too, and a second one may cut its cleanup short.
+                SIGINT if is_in_foreground() => {}
+                SIGINT => send_signal(child, Signal::INT),
+                _ => send_signal(child, Signal::TERM),
+            },
+        }
+    }
+}
+
+fn send_signal(child: &Child, signal: Signal) {
     let id = child.id().and_then(|id| i32::try_from(id).ok());
     if let Some(id) = id.and_then(Pid::from_raw) {
         // The child process may already have exited.
-        let _ = kill_process(id, rustix::process::Signal::TERM);
+        let _ = kill_process(id, signal);
     }
 }
 

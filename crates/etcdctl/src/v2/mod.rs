@@ -10,6 +10,7 @@ mod settings;
 mod text;
 mod users;
 
+use kvorum_cli::process::{self, SIGINT};
 use kvorum_cli::{CommandError, ParsedArgs, line, print_text};
 
 use crate::commands::TOOL as V3_TOOL;
@@ -107,13 +108,12 @@ async fn dispatch_command(
     verb: &str,
     line: &ParsedArgs,
 ) -> Result<(), CommandError> {
-    if matches!(command, "watch" | "exec-watch") || line.is_flag_set("forever") {
-        tokio::spawn(async {
-            if tokio::signal::ctrl_c().await.is_ok() {
-                std::process::exit(0);
-            }
-        });
-    }
+    let is_endless = matches!(command, "watch" | "exec-watch") || line.is_flag_set("forever");
+    let succeed_on_interrupt = |signal| match signal {
+        SIGINT => std::process::exit(0),
+        _ => false,
+    };
+    let _interception = is_endless.then(|| process::intercept(succeed_on_interrupt));
     match command {
         "backup" => kvorum_etcdutl::run_backup(line).map_err(plain_error),
         "cluster-health" => members::run_cluster_health(line).await,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::server::SingleMemberServer;
-use kvorum_e2e::warnings::{self, causes};
+use kvorum_e2e::warnings;
 use kvorum_proto::raftpb;
 use prost::Message as _;
 

@@ -2,8 +2,8 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -57,6 +57,11 @@ impl Relay {
         }
     }
 
+    /// Holds back each 4 KiB from the client for `delay`. Like a tunnel, it takes all that the client sends at once.
+    pub(crate) fn with_slow_requests(port: u16, delay: Duration) -> String {
+        listen(move |client| drop(forward_slow_requests(client, port, delay)))
+    }
+
     pub(crate) fn set_impaired(&self, is_impaired: bool) {
         self.is_impaired.store(is_impaired, Ordering::SeqCst);
     }
@@ -82,4 +87,22 @@ fn forward(
         client.write_all(&buffer[..length])?;
     }
     client.shutdown(Shutdown::Both)
+}
+
+fn forward_slow_requests(mut client: TcpStream, port: u16, delay: Duration) -> io::Result<()> {
+    let mut server = TcpStream::connect(("127.0.0.1", port))?;
+    let (mut responses, mut downstream) = (server.try_clone()?, client.try_clone()?);
+    thread::spawn(move || io::copy(&mut responses, &mut downstream));
+    let (sender, pieces) = mpsc::channel();
+    thread::spawn(move || {
+        let mut buffer = [0; 4096];
+        while let Ok(length @ 1..) = client.read(&mut buffer) {
+            let _ = sender.send(buffer[..length].to_vec());
+        }
+    });
+    for piece in pieces {
+        thread::sleep(delay * piece.len() as u32 / 4096);
+        server.write_all(&piece)?;
+    }
+    server.shutdown(Shutdown::Both)
 }

@@ -30,7 +30,7 @@ const ONLINE_COMMANDS: &str = "alarm disarm; alarm list; auth disable; auth enab
     user revoke-role u r; watch k; watch -i; diff 1; undo --all --to 1; status; export k; import";
 const OFFLINE_COMMANDS: [&str; 4] = ["completion", "help", "options", "version"];
 
-fn online_commands() -> Vec<&'static str> {
+pub(super) fn online_commands() -> Vec<&'static str> {
     ONLINE_COMMANDS.split([';', '\n']).map(str::trim).collect()
 }
 

@@ -108,7 +108,10 @@ impl Target {
             .with_timeout(self.settings.connect_timeout())
             .connect()
             .await?;
-        Ok(self.client.with_timeout(self.settings.response_timeout()))
+        Ok(self
+            .client
+            .with_timeout(self.settings.response_timeout())
+            .for_transfers())
     }
 }
 

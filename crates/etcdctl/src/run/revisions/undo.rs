@@ -14,9 +14,9 @@ use super::undo_objects::{is_about_objects, undo_objects};
 use crate::failure::from_client_error;
 use crate::output::changes::{UndoPrinter, count_keys};
 use crate::run::moments::{parse_revision, parse_typed_time};
-use crate::run::session::ShutdownSignal;
 use crate::run::{if_lock, load_settings};
 use crate::settings::GlobalSettings;
+use crate::signals::ShutdownSignal;
 
 const PLAN_AGAIN: &str =
     "One more transaction may have been applied.\nRun it without --confirm for a new plan.";

@@ -15,10 +15,10 @@ use kvorum_proto::progress::Progress;
 
 use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
-use super::session::ShutdownSignal;
 use crate::failure;
 use crate::run::survey::probe;
 use crate::settings::{GlobalSettings, are_variables_defaults};
+use crate::signals::ShutdownSignal;
 
 const SNAPSHOT_METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 /// Size of a snapshot's trailing checksum.
@@ -118,7 +118,7 @@ async fn save_to_target(
         let path = input::display_path(part);
         log_progress(target, "created temporary db file", &[("path", &path)]);
     }
-    let started = Instant::now();
+    let (started, client) = (Instant::now(), &client.for_transfers());
     let snapshot = open_snapshot(settings, client).await;
     let mut snapshot =
         snapshot.map_err(|error| failure::client_error_with_code(INTERRUPTED, &error))?;
@@ -131,8 +131,8 @@ async fn save_to_target(
     log_progress(target, "fetching snapshot", &[("endpoint", endpoint)]);
     let version = snapshot.version().to_owned();
     let has_bar = !target.is_same_file_as(io::stderr());
-    let per_chunk = client.with_timeout(settings.response_timeout());
-    let bytes = download_and_verify(&per_chunk, &mut snapshot, &mut output, has_bar).await?;
+    let limited = client.with_timeout(settings.response_timeout());
+    let bytes = download_and_verify(&limited, &mut snapshot, &mut output, has_bar).await?;
     log_progress(target, "completed snapshot read; closing", &client_logger);
     output.sync_and_rename().await?;
     let took = go::format_duration(started.elapsed());
@@ -163,7 +163,7 @@ async fn open_snapshot(settings: &GlobalSettings, client: &Client) -> Result<Sna
 }
 
 /// Downloads the snapshot, verifies its checksum and returns its size in bytes. The timeout of `client` applies to
-/// each chunk.
+/// each pause.
 async fn download_and_verify(
     client: &Client,
     snapshot: &mut Snapshot,

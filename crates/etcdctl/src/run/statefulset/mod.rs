@@ -13,7 +13,6 @@ mod shrink;
 
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs};
-use tokio::signal::unix::{SignalKind, signal};
 
 use self::pods::Pods;
 
@@ -26,27 +25,16 @@ pub(crate) enum StatefulSetStep {
 }
 
 pub(crate) async fn run_step(step: StatefulSetStep, line: ParsedArgs) -> Result<(), CommandError> {
-    // The first process of a container ignores signals that it does not handle.
-    let mut terminate = signal(SignalKind::terminate())
-        .map_err(|error| CommandError::error(format!("cannot handle SIGTERM: {error}")))?;
     let pods = Pods::from_flags(&line);
-    let work = async {
-        match step {
-            StatefulSetStep::Bootstrap => {
-                bootstrap::serve_until_formed(&pods, replicas_flag(&line)?).await
-            }
-            StatefulSetStep::Check => {
-                check::wait_until_restarts_are_safe(&pods, replicas_flag(&line)?, &line).await
-            }
-            StatefulSetStep::Prepare => prepare::wait_for_data_or_cluster(&pods, &line).await,
-            StatefulSetStep::Shrink => {
-                shrink::shrink_cluster(&pods, replicas_flag(&line)?, line).await
-            }
+    match step {
+        StatefulSetStep::Bootstrap => {
+            bootstrap::serve_until_formed(&pods, replicas_flag(&line)?).await
         }
-    };
-    tokio::select! {
-        outcome = work => outcome,
-        _ = terminate.recv() => Err(CommandError::error("stopped by SIGTERM")),
+        StatefulSetStep::Check => {
+            check::wait_until_restarts_are_safe(&pods, replicas_flag(&line)?, &line).await
+        }
+        StatefulSetStep::Prepare => prepare::wait_for_data_or_cluster(&pods, &line).await,
+        StatefulSetStep::Shrink => shrink::shrink_cluster(&pods, replicas_flag(&line)?, line).await,
     }
 }
 

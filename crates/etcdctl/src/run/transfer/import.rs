@@ -2,21 +2,21 @@
 //! server's limits. Only then does it write.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io;
 
 use kvorum_cli::failure::{INTERRUPTED, refuse};
-use kvorum_cli::{CommandError, ParsedArgs, go, input, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text};
 use kvorum_client::bulk::{self, BulkError, KeyWrite, Oversized, WriteOutcome, WriteQueue};
 use kvorum_client::{Client, Error, Txn};
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::{RangeRequest, TxnResponse};
-use serde_json::Deserializer;
 
+use super::input::for_each_object;
 use super::line;
 use crate::failure::from_client_error;
 use crate::output::changes::count_keys;
-use crate::run::session::ShutdownSignal;
 use crate::run::{if_lock, load_settings};
+use crate::signals::ShutdownSignal;
 
 /// Below the default of `--max-request-bytes`.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -105,21 +105,18 @@ fn read_input(
     };
     let invalid =
         |problem: String| CommandError::error(format!("{name}: {problem}\nNothing was written."));
-    let mut reader = BufReader::new(reader);
-    skip_byte_order_mark(&mut reader).map_err(invalid)?;
     let (prefix, dest_prefix) = (line.bytes_flag("prefix"), line.bytes_flag("dest-prefix"));
     let mut writes = new_queue(line);
-    for (object, number) in Deserializer::from_reader(reader)
-        .into_iter::<line::Fields>()
-        .zip(1..)
-    {
-        let object = object.map_err(|error| invalid(format!("invalid JSON: {error}")))?;
+    let request_bytes_max = usize::try_from(line.int_flag("max-request-bytes")).unwrap_or(0);
+    let mut number = 0;
+    for_each_object(reader, request_bytes_max, invalid, |object| {
+        number += 1;
         let pair = line::decode(&object)
             .map_err(|problem| invalid(format!("object {number}: {problem}")))?;
         let key = match pair.key.strip_prefix(&prefix[..]) {
             None => {
                 counts.unselected += 1;
-                continue;
+                return Ok(());
             }
             Some(rest) if line.is_flag_set("dest-prefix") => [&dest_prefix, rest].concat().into(),
             Some(_) => pair.key,
@@ -127,7 +124,7 @@ fn read_input(
         // It may be a lock, which nobody would release.
         if pair.lease != 0 && !line.bool_flag("drop-leases") {
             counts.leased += 1;
-            continue;
+            return Ok(());
         }
         let write = KeyWrite {
             key,
@@ -142,26 +139,14 @@ fn read_input(
         }
         writes
             .push(&write)
-            .map_err(|error| explain_refusal(error.into()))?;
+            .map_err(|error| explain_refusal(error.into()))
+    })?;
+    if number == 0 {
+        print_stderr(&format!(
+            "Warning: {name} is empty. Either the export has found no key, or it has failed before the first one."
+        ));
     }
     Ok(writes)
-}
-
-fn skip_byte_order_mark(reader: &mut impl BufRead) -> Result<(), String> {
-    match reader
-        .fill_buf()
-        .map_err(|error| go::format_os_error(&error))?
-    {
-        [0xef, 0xbb, 0xbf, ..] => reader.consume(3),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, ..] => {
-            return Err("the input is UTF-16 or binary; save it as UTF-8".to_owned());
-        }
-        [0x1f, 0x8b, ..] => {
-            return Err("the input is compressed; pipe it through gunzip".to_owned());
-        }
-        _ => {}
-    }
-    Ok(())
 }
 
 fn from_bulk_error(error: BulkError) -> CommandError {

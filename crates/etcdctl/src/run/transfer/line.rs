@@ -8,17 +8,21 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_proto::mvccpb::KeyValue;
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::Value;
 
 const FIELDS: [&str; 5] = ["key", "key_base64", "value", "value_base64", "leased"];
 
-/// The fields of a JSON object. A [`Value`] would hide that one is repeated.
-pub(super) struct Fields(Vec<(String, Value)>);
+/// The fields of a JSON object. Each is checked while it is read, so that a wrong one never fills the memory.
+#[derive(Default)]
+pub(super) struct Fields {
+    texts: Vec<(String, Option<String>)>,
+    is_leased: bool,
+}
 
 impl<'de> Deserialize<'de> for Fields {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        input.deserialize_map(Self(Vec::new()))
+        input.deserialize_map(Self::default())
     }
 }
 
@@ -30,39 +34,40 @@ impl<'de> Visitor<'de> for Fields {
     }
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut input: A) -> Result<Self, A::Error> {
-        while let Some(field) = input.next_entry()? {
-            self.0.push(field);
+        let mut names = Vec::new();
+        while let Some(name) = input.next_key::<String>()? {
+            check_name(&name, &names).map_err(A::Error::custom)?;
+            names.push(name.clone());
+            if name == "leased" {
+                let wrong = |_| A::Error::custom("\"leased\" must be true or false");
+                self.is_leased = input.next_value::<Option<bool>>().map_err(wrong)? == Some(true);
+            } else {
+                self.texts.push((name, input.next_value()?));
+            }
         }
         Ok(self)
     }
 }
 
 impl Fields {
-    fn get(&self, name: &str) -> &Value {
-        let found = self.0.iter().find(|(it, _)| it == name);
-        found.map_or(&Value::Null, |(_, value)| value)
+    fn get(&self, name: &str) -> Option<&String> {
+        self.texts.iter().find(|(it, _)| it == name)?.1.as_ref()
     }
+}
 
-    /// Other tools' exports have base64 in "key" or "value", which would be stored as it is.
-    fn check_names(&self) -> Result<(), String> {
-        if !self.get("mod_revision").is_null() || !self.get("header").is_null() {
-            return Err("this comes from `get -w json`; use `etcdctl export`".to_owned());
-        }
-        for (position, (name, _)) in self.0.iter().enumerate() {
-            if !FIELDS.contains(&name.as_str()) {
-                let known = FIELDS.join(", ");
-                return Err(format!(
-                    "unknown field {name:?}; an object has only {known}. If another tool has encoded the values, \
-                     rename \"value\" to \"value_base64\""
-                ));
-            }
-            if self.0[..position]
-                .iter()
-                .any(|(earlier, _)| earlier == name)
-            {
-                return Err(format!("the field {name:?} is repeated"));
-            }
-        }
+/// Other tools' exports have base64 in "key" or "value", which would be stored as it is.
+fn check_name(name: &str, earlier: &[String]) -> Result<(), String> {
+    if matches!(name, "header" | "create_revision" | "mod_revision") {
+        Err("this comes from `get -w json`; use `etcdctl export`".to_owned())
+    } else if !FIELDS.contains(&name) {
+        let known = FIELDS.join(", ");
+        Err(format!(
+            "unknown field {name:?}; an object has only {known}. If another tool has encoded the values, \
+             rename \"value\" to \"value_base64\""
+        ))
+    } else if earlier.iter().any(|it| it == name) {
+        Err(format!("the field {name:?} is repeated"))
+    } else {
         Ok(())
     }
 }
@@ -82,10 +87,9 @@ pub(super) fn encode(pair: &KeyValue) -> String {
 
 /// The lease of the result is 1 if the key had any.
 pub(super) fn decode(object: &Fields) -> Result<KeyValue, String> {
-    object.check_names()?;
     let bytes = |name: &str| match (object.get(name), object.get(&format!("{name}_base64"))) {
-        (Value::String(text), Value::Null) => Ok(Bytes::from(text.clone())),
-        (Value::Null, Value::String(text)) => {
+        (Some(text), None) => Ok(Bytes::from(text.clone())),
+        (None, Some(text)) => {
             let decoded = BASE64_STANDARD.decode(text);
             decoded
                 .map(Bytes::from)
@@ -99,14 +103,10 @@ pub(super) fn decode(object: &Fields) -> Result<KeyValue, String> {
     if key.is_empty() {
         return Err("the key is empty".to_owned());
     }
-    let is_leased = match object.get("leased") {
-        Value::Null => false,
-        leased => leased.as_bool().ok_or("\"leased\" must be true or false")?,
-    };
     Ok(KeyValue {
         key,
         value,
-        lease: is_leased.into(),
+        lease: object.is_leased.into(),
         ..KeyValue::default()
     })
 }

@@ -2,7 +2,9 @@
 
 mod export;
 mod import;
+mod input;
 mod line;
+mod output;
 
 pub(crate) use export::export;
 pub(crate) use import::import;

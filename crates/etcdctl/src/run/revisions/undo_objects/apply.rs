@@ -19,7 +19,7 @@ use crate::failure::from_client_error;
 use crate::output::undo_objects::{count_objects, describe_conflicts, list_keys};
 use crate::run::revisions::addresses::write_bitmaps;
 use crate::run::revisions::undo::from_undo_error;
-use crate::run::session::ShutdownSignal;
+use crate::signals::ShutdownSignal;
 
 /// Nothing in etcd shows what the controllers and API servers have seen. They usually need milliseconds.
 const PAUSE: Duration = Duration::from_secs(3);
