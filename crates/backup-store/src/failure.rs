@@ -118,8 +118,8 @@ fn describe_owner(path: &std::path::Path, error: &io::Error) -> String {
     let found = path.ancestors().find_map(|it| it.metadata().ok());
     match found.map(|it| it.uid()) {
         Some(owner) if is_denied && owner != rustix::process::geteuid().as_raw() => format!(
-            ", because it belongs to the user ID {owner}; use that ID, as with `sudo -u '#{owner}'`, or let that \
-             user open it to this one"
+            ", because it belongs to the user ID {owner}; use that ID, as with `sudo -u '#{owner}'`, or give \
+             the backup to a group of both users, with `chgrp -R GROUP` and `chmod -R g+rwX`"
         ),
         _ => String::new(),
     }
@@ -136,7 +136,10 @@ pub(crate) fn describe_error(error: object_store::Error) -> io::Error {
     }
     match SIGNS.iter().find(|(sign, ..)| text.contains(sign)) {
         Some((_, cause, meaning)) => cause.error(format!("{meaning}: {text}")),
-        None if text.contains("403 Forbidden") => FailureCause::Permission.error(text),
+        // The answer to a request for an object's size has no body that would say more.
+        None if text.contains("403 Forbidden") => FailureCause::Permission.error(format!(
+            "the server denies the request; reading a backup needs s3:GetObject: {text}"
+        )),
         None => FailureCause::Other.error(text),
     }
 }

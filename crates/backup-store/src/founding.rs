@@ -3,8 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use kvorum_backup::ChainId;
-use kvorum_proto::ids::{ClusterId, MemberId};
+use kvorum_backup::{ChainId, Founders};
 
 use crate::bucket::Bucket;
 
@@ -12,17 +11,13 @@ use crate::bucket::Bucket;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Bucket {
-    /// Returns a chain with data of the `cluster` that these `founders` would found. Blocks for a few seconds at most, and
+    /// Returns a chain with data of the cluster that these `founders` would found. Blocks for a few seconds at most, and
     /// must not be called on a runtime's thread.
     ///
     /// # Errors
     /// The backup has not answered, which proves nothing.
-    pub fn find_earlier_chain(
-        self,
-        cluster: ClusterId,
-        founders: &[MemberId],
-    ) -> io::Result<Option<ChainId>> {
-        self.run_once(ANSWER_TIME_MAX, self.find_chain_of(cluster, founders))
+    pub fn find_earlier_chain(self, founders: &Founders) -> io::Result<Option<ChainId>> {
+        self.run_once(ANSWER_TIME_MAX, self.find_chain_of(founders))
     }
 
     /// Runs one request on a runtime of its own, and gives up after `limit`. Its connections end with that runtime.

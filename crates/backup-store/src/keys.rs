@@ -93,13 +93,8 @@ pub fn describe_key_path(path: &Path) -> String {
 
 /// The numbered lines that are left without comments and white space.
 fn key_lines(content: &[u8]) -> io::Result<Vec<(usize, String)>> {
-    if content.contains(&0) {
-        return Err(io::Error::other(
-            "the file is UTF-16 or binary; save it as UTF-8",
-        ));
-    }
-    let text = String::from_utf8_lossy(content).replace("\r\n", "\n");
-    let lines = text.trim_start_matches('\u{feff}').split(['\n', '\r']);
+    let text = encoding_rs::UTF_8.decode(content).0.replace("\r\n", "\n");
+    let lines = text.split(['\n', '\r']);
     let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim().to_owned());
     let lines: Vec<_> = (1..)
         .zip(lines)

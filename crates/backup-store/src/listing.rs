@@ -7,9 +7,9 @@ use std::ops::Range;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_backup::{
-    Catalog, Chain, ChainId, LogRange, Object, ObjectName, Survey, split_branches,
+    Catalog, Chain, ChainId, Founders, LogRange, Object, ObjectName, Survey, split_branches,
 };
-use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
+use kvorum_proto::ids::{ClusterId, LogIndex};
 use kvorum_proto::progress::Progress;
 
 use crate::bucket::{Bucket, BucketKind, run_blocking};
@@ -62,18 +62,13 @@ impl Bucket {
         }
     }
 
-    /// Looks for a chain that has a base, and that the cluster of these `founders`, or one of them, has written. The list of
-    /// founders, and so the cluster's ID, changes when an operator adds the members that have joined since.
+    /// Looks for a chain that has a base, and that the `founders` have written.
     ///
     /// # Errors
     /// A request failed.
-    pub async fn find_chain_of(
-        &self,
-        cluster: ClusterId,
-        founders: &[MemberId],
-    ) -> io::Result<Option<ChainId>> {
+    pub async fn find_chain_of(&self, founders: &Founders) -> io::Result<Option<ChainId>> {
         let mut ids = self.list_chain_ids_of_all_clusters().await?;
-        ids.retain(|id| id.cluster == cluster || founders.contains(&id.member));
+        ids.retain(|id| founders.have_written(id));
         ids.sort_by_key(|id| Reverse(id.started));
         for id in ids {
             match self.list_bases(id, Show::All).await {
@@ -135,20 +130,29 @@ impl Bucket {
         Ok(chain)
     }
 
-    /// Lists the chains of the member's cluster.
+    /// Lists the chains of all clusters, as a restore would.
     ///
     /// # Errors
     /// A request failed.
     pub async fn survey(&self, survey: Survey) -> io::Result<Catalog> {
-        let mut ids = self
-            .list_chain_ids(&ChainId::cluster_folder(survey.own.cluster))
-            .await?;
+        let mut ids = Vec::new();
+        for cluster in self.list_clusters().await? {
+            match self.list_chain_ids(&ChainId::cluster_folder(cluster)).await {
+                // One unreadable chain stands for those that the folder hides.
+                Err(error) if cluster != survey.own.cluster && self.is_other_users(&error) => {
+                    ids.push(ChainId {
+                        cluster,
+                        ..ChainId::default()
+                    });
+                }
+                listed => ids.extend(listed?),
+            }
+        }
         if let BucketKind::Folder(folder) = &self.kind {
             let ids = ids.clone();
             run_blocking(folder, move |it| it.share_chains(&ids)).await?;
         }
-        ids.retain(|id| *id != survey.own && !survey.claimants.contains(id));
-        ids.extend(&survey.claimants);
+        ids.retain(|id| *id != survey.own);
         let mut catalog = Catalog::new();
         for id in std::iter::once(survey.own).chain(ids) {
             let logs = if id == survey.own {
@@ -239,13 +243,22 @@ impl Bucket {
 
     async fn list_chain_ids_of_all_clusters(&self) -> io::Result<Vec<ChainId>> {
         let mut ids = Vec::new();
-        for folder in self.list_folders("").await? {
-            // Others, such as `lost+found`, may be unreadable.
-            if folder.len() == 16 && u64::from_str_radix(&folder, 16).is_ok() {
-                ids.extend(self.list_chain_ids(&folder).await?);
-            }
+        for cluster in self.list_clusters().await? {
+            ids.extend(
+                self.list_chain_ids(&ChainId::cluster_folder(cluster))
+                    .await?,
+            );
         }
         Ok(ids)
+    }
+
+    /// Other folders, such as `lost+found`, may be unreadable.
+    async fn list_clusters(&self) -> io::Result<Vec<ClusterId>> {
+        let folders = self.list_folders("").await?;
+        let ids = folders.iter().filter(|it| it.len() == 16);
+        Ok(Vec::from_iter(ids.filter_map(|it| {
+            u64::from_str_radix(it, 16).ok().map(ClusterId)
+        })))
     }
 
     pub(crate) async fn list_chain_ids(&self, cluster_folder: &str) -> io::Result<Vec<ChainId>> {

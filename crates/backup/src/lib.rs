@@ -46,5 +46,5 @@ pub use shipper::{
 };
 pub use source::ObjectSource;
 pub use stamps::{Now, Stamp};
-pub use succession::{Predecessors, heirs_of};
+pub use succession::{Founders, Predecessors, heirs_of};
 pub use time_doubts::{DoubtfulTime, TimeDoubt};

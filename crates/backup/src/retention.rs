@@ -29,14 +29,13 @@ pub(crate) struct Milestone {
     pub(crate) uptime: Duration,
 }
 
-/// A listing of all chains of the member's cluster: their bases and markers, and part of their logs.
+/// A listing of all chains in the backup: their bases and markers, and part of their logs.
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// The member's own chain, which must be listed even if its folder is not.
     pub own: ChainId,
-    /// The first chains of drills and clones that claim to have followed it. They may have another cluster ID, and must be
-    /// listed too.
-    pub claimants: BTreeSet<ChainId>,
+    /// The first chains of drills and clones that claim to have followed it.
+    pub(crate) claimants: BTreeSet<ChainId>,
     history: Option<HistoryId>,
     absorbed: BTreeSet<ChainId>,
     /// Entries up to here have been judged, or are in this member's past.
@@ -54,7 +53,10 @@ impl Survey {
             Some(LogIndex(0))
         } else if id == self.own {
             Some(newest)
-        } else if self.is_foreign(id, chain) || self.claimants.contains(&id) {
+        } else if id.cluster != self.own.cluster
+            || self.is_foreign(id, chain)
+            || self.claimants.contains(&id)
+        {
             None
         } else if self.old.is_some_and(|old| newest <= old.index) {
             Some(newest)
@@ -89,7 +91,7 @@ impl Survey {
         self.history.is_some_and(HistoryId::began_empty) && kept.iter().any(is_earlier)
     }
 
-    fn follows(&self, chain: &Chain) -> bool {
+    pub(crate) fn follows(&self, chain: &Chain) -> bool {
         (chain.successions()).any(|it| it.by.is_in_history_of(&self.own))
     }
 }

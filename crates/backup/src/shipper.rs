@@ -207,6 +207,7 @@ impl Shipper {
             is_unverified: self.readback.is_denied,
             has_earlier_cluster: self.upkeep.has_earlier_cluster,
             kept_chains: self.upkeep.kept.len(),
+            other_clusters_chains: self.upkeep.other_clusters_chains.len(),
         }
     }
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_proto::ids::{ClusterId, LogIndex};
+use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 
 use crate::catalog::{Catalog, Chain};
 use crate::marker::{Marker, Succession};
@@ -28,6 +28,57 @@ pub fn heirs_of(cluster: ClusterId, catalog: &Catalog) -> BTreeSet<ClusterId> {
             return clusters;
         }
         clusters.extend(next);
+    }
+}
+
+/// The chains with data of clusters other than `own`, without those that have its past. Drills leave them, and clusters that
+/// share a URL by mistake.
+pub(crate) fn find_other_clusters_chains(own: ClusterId, catalog: &Catalog) -> BTreeSet<ChainId> {
+    let mut clusters = BTreeSet::from_iter(catalog.keys().map(|it| it.cluster));
+    clusters.retain(|it| !heirs_of(*it, catalog).contains(&own));
+    let based = catalog.iter().filter(|(_, chain)| !chain.bases.is_empty());
+    (based
+        .map(|(id, _)| *id)
+        .filter(|id| clusters.contains(&id.cluster)))
+    .collect()
+}
+
+/// What tells a cluster's own chains from others, when its members have lost their data.
+#[derive(Clone, Debug)]
+pub struct Founders {
+    /// The ID that they give the cluster.
+    pub cluster: ClusterId,
+    /// Their own IDs. The list of founders, and so the cluster's ID, changes when an operator adds those that have joined since.
+    pub members: Vec<MemberId>,
+}
+
+impl Founders {
+    /// Whether their cluster, or one of them, has written the chain.
+    pub fn have_written(&self, id: &ChainId) -> bool {
+        id.cluster == self.cluster || self.members.contains(&id.member)
+    }
+
+    /// Keeps the founders from restoring a drill in place of their own data. A cluster that is lost cannot contradict the
+    /// drill's record, and nothing tells a drill from a move to other hosts.
+    ///
+    /// # Errors
+    /// The reason why the user has to name a chain.
+    pub fn check_no_drill_has_followed(&self, catalog: &Catalog) -> Result<(), String> {
+        let based = catalog.iter().filter(|(_, chain)| !chain.bases.is_empty());
+        let own = based.filter(|(id, _)| self.have_written(id));
+        let Some((own, _)) = own.max_by_key(|(_, chain)| chain.end().map(|it| it.time)) else {
+            return Ok(());
+        };
+        let heirs = heirs_of(own.cluster, catalog);
+        let others = find_other_clusters_chains(own.cluster, catalog);
+        let mut drills = others.iter().filter(|it| heirs.contains(&it.cluster));
+        match drills.find(|it| !self.have_written(it)) {
+            None => Ok(()),
+            Some(other) => Err(format!(
+                "chain {own} has this cluster's own data, and chain {other} is that of another cluster, perhaps a drill, \
+                 that was restored from it"
+            )),
+        }
     }
 }
 

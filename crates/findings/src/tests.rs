@@ -264,6 +264,8 @@ const CASES: &[Case] = &[
         "Warn A restore would fail, because a member's user ID lacks the permission to read backup chains: 2."),
     (|c| gauges(c, 1, "backup_enabled 1;backup_private 1"),
         "Note Everyone may write to the backup's folder, so its chains stay private, and no other user ID can restore them."),
+    (|c| gauges(c, 1, "backup_enabled 1;backup_other_clusters_chains 3"),
+        "Warn A restore has to name its chain, because the backup also has chains of other clusters: 3."),
     (|c| gauges(c, 1, "backup_kept_chains 2"), "Note Backup chains that never expire: 2."),
     (|c| gauges(c, 1, "recovery_last_timestamp_seconds 99990"), "Note m1 recovered the cluster from a lost quorum 10 s ago."),
     (|c| gauges(c, 1, r#"repair_last_timestamp_seconds{cause="damage"} 99990"#), "Note m1 repaired damaged data from a peer 10 s ago."),

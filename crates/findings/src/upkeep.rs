@@ -124,6 +124,7 @@ pub struct BackupState {
     /// Other user IDs may write to the folder, but cannot read this member's chain.
     pub(crate) is_private: bool,
     pub(crate) unreadable_chains: usize,
+    pub(crate) other_clusters_chains: usize,
 }
 
 /// The kind of backup request that matters most of those that fail.
@@ -187,6 +188,8 @@ impl Upkeep {
                 revision: positive("kvorum_backup_revision").unwrap_or(0.0) as i64,
                 is_unverified: positive("kvorum_backup_unverified").is_some(),
                 has_earlier_cluster: positive("kvorum_backup_earlier_cluster").is_some(),
+                other_clusters_chains: positive("kvorum_backup_other_clusters_chains")
+                    .unwrap_or(0.0) as usize,
                 is_private: positive("kvorum_backup_private").is_some(),
                 unreadable_chains: positive("kvorum_backup_unreadable_chains").unwrap_or(0.0)
                     as usize,
@@ -238,6 +241,7 @@ mod tests {
             (&metrics.backup_earlier_cluster, 1.0),
             (&metrics.backup_private, 1.0),
             (&metrics.backup_unreadable_chains, 29.0),
+            (&metrics.backup_other_clusters_chains, 30.0),
             (&metrics.backup_loss_time, 8.0),
             (&metrics.backup_kept_chains, 9.0),
             (&metrics.recovery_last, 10.0),
@@ -299,6 +303,7 @@ mod tests {
                 has_earlier_cluster: true,
                 is_private: true,
                 unreadable_chains: 29,
+                other_clusters_chains: 30,
             }),
             backup_failure: Some(super::BackupFailure {
                 request: "log".to_owned(),

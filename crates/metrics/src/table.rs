@@ -191,10 +191,11 @@ metrics! {
     backup_gaps: Counter => "kvorum_backup_gaps_total", "Times that this member could not continue its backup chain and needed a new one.";
     backup_kept_chains: Gauge => "kvorum_backup_kept_chains", "Backup chains that never expire, because they may have the only copy of writes.";
     backup_loss_time: Gauge => "kvorum_backup_loss_timestamp_seconds", "Unix time at which this member last found that its chain had lost objects or had a second writer; 0 if it never has.";
+    backup_other_clusters_chains: Gauge => "kvorum_backup_other_clusters_chains", "Chains of other clusters under this member's backup URL, without those that have this cluster's past.";
     backup_private: Gauge => "kvorum_backup_private", "1 if other user IDs may write to the backup's folder, but cannot restore from this member's chain.";
     backup_read_bytes: Counter => "kvorum_backup_read_bytes_total", "Bytes that this member has read back from its backup, to compare them with its uploads.";
     backup_revision: Gauge => "kvorum_backup_revision", "Newest revision that this member's backup can restore; 0 until that is known.";
-    backup_unreadable_chains: Gauge => "kvorum_backup_unreadable_chains", "Chains of this cluster in the backup's folder that this member's user ID cannot read.";
+    backup_unreadable_chains: Gauge => "kvorum_backup_unreadable_chains", "Chains in the backup's folder that this member's user ID cannot read.";
     backup_unverified: Gauge => "kvorum_backup_unverified", "1 if this member's credentials may not read the backup, so that it cannot notice damage.";
     certificate_expiry: Gauge["file"] => "kvorum_certificate_expiry_days", "Days until the first certificate in a file expires; negative afterwards.";
     checkpoint_age: Gauge => "kvorum_checkpoint_age_seconds", "Time since the last checkpoint was durable, or since the start.";

@@ -6,8 +6,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rustix::fs::{Access, AtFlags, CWD, Dir, Mode, OFlags, Stat};
+use rustix::fs::{Access, AtFlags, CWD, Dir, Mode, OFlags, Stat, Uid, fchown};
 use rustix::io::{Errno, retry_on_intr};
+use rustix::process::geteuid;
 
 use super::sharing::{PRIVATE_DIRECTORY, PRIVATE_FILE, Writers};
 use crate::failure::describe_file_error;
@@ -72,13 +73,18 @@ impl Directory {
         rustix::fs::accessat(&self.file, relative, wanted, AtFlags::empty()) == Err(Errno::ACCESS)
     }
 
-    /// Makes a directory in this one as open as this one, if that is shared.
+    /// Makes a directory in this one as open as this one.
     pub(super) fn pass_on_mode(&self, relative: &Path) -> io::Result<()> {
         let own = self.metadata()?;
+        let open = || self.open_with(relative, OFlags::DIRECTORY | OFlags::NOFOLLOW);
         match Writers::of(&own) {
+            // A rehearsal by root must not lock the folder's owner out of the receipts, or out of a cluster's folder.
+            Writers::Owner if geteuid().is_root() => {
+                Ok(fchown(open()?, Some(Uid::from_raw(own.uid())), None)?)
+            }
             Writers::Owner => Ok(()),
             writers => {
-                let directory = self.open_with(relative, OFlags::DIRECTORY | OFlags::NOFOLLOW)?;
+                let directory = open()?;
                 writers.set_mode(&directory, own.mode() | PRIVATE_DIRECTORY)
             }
         }

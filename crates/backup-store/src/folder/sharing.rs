@@ -23,7 +23,7 @@ pub(super) const PRIVATE_FILE: u32 = 0o600;
 pub struct FolderAccess {
     /// Everyone may write to it, so objects that are not encrypted stay private.
     pub is_open_to_everyone: bool,
-    /// The number of the cluster's chains that this user cannot read.
+    /// The number of chains that this user cannot read.
     pub unreadable_chains: usize,
 }
 

@@ -188,4 +188,6 @@ pub struct BackupStatus {
     pub has_earlier_cluster: bool,
     /// The number of other chains that retention leaves alone.
     pub kept_chains: usize,
+    /// The number of chains of other clusters, without those that have this one's past.
+    pub other_clusters_chains: usize,
 }

@@ -13,11 +13,12 @@ use crate::catalog::{Catalog, Chain};
 use crate::name::{ChainId, Object};
 use crate::retention::{Cleanup, Standpoint, Survey};
 use crate::stamps::Now;
+use crate::succession::find_other_clusters_chains;
 
 /// A bucket that refuses deletes should not get a survey every few seconds.
 const SURVEY_RETRY_DELAY_MAX: Duration = Duration::from_mins(2);
-/// `doctor` fails while the backup has an earlier cluster, and should pass soon after the operator has moved that away.
-const SURVEY_INTERVAL_WITH_EARLIER_CLUSTER: Duration = Duration::from_mins(5);
+/// `doctor` reports the data of an earlier or another cluster, and should stop soon after the operator has moved that away.
+const SURVEY_INTERVAL_WITH_FINDING: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
@@ -40,6 +41,7 @@ pub(super) struct Upkeep {
     claimants: BTreeSet<ChainId>,
     pub(super) kept: BTreeSet<ChainId>,
     pub(super) has_earlier_cluster: bool,
+    pub(super) other_clusters_chains: BTreeSet<ChainId>,
 }
 
 #[derive(Debug)]
@@ -179,8 +181,8 @@ impl Shipper {
             upkeep.surveys.pause_until(now + SECOND_LOOK_DELAY);
         } else if has_succeeded {
             let mut pause = self.policy.survey_interval;
-            if upkeep.has_earlier_cluster {
-                pause = pause.min(SURVEY_INTERVAL_WITH_EARLIER_CLUSTER);
+            if upkeep.has_earlier_cluster || !upkeep.other_clusters_chains.is_empty() {
+                pause = pause.min(SURVEY_INTERVAL_WITH_FINDING);
             }
             upkeep.surveys.pause_until(now + pause);
         } else {
@@ -192,8 +194,11 @@ impl Shipper {
     /// Waits for a read index from after the listing. Only then is a chain that is ahead of it proof of anything.
     fn judge_survey(&mut self, now: Now) -> Option<Action> {
         let (running, read) = (self.upkeep.survey.as_mut()?, self.newest_read?);
-        let (catalog, _) = running.found.take_if(|it| it.1 < read.asked.moment)?;
+        let (mut catalog, _) = running.found.take_if(|it| it.1 < read.asked.moment)?;
         let (survey, applied, listed) = (running.survey.clone(), running.applied, running.listed);
+        self.note_other_clusters(&catalog);
+        // Their indexes say nothing about this member's log, and only their own members may delete them.
+        catalog.retain(|id, _| id.cluster == survey.own.cluster);
         let is_current = survey.own == self.chain && self.has_chain();
         let own = catalog.get(&survey.own).cloned().unwrap_or_default();
         let tip = own.tip().map(|it| it.end());
@@ -219,6 +224,8 @@ impl Shipper {
             let remedy = if is_marked && !survey.has_other_history(*chain, objects) {
                 "it may also have this cluster's own past, so export what you need, and then delete only its \
                  file base/keep, which lets it expire"
+            } else if survey.follows(objects) {
+                "it has this cluster's past from before a restore; delete its folder once nobody needs those states"
             } else {
                 "it has the real data if this member has started with an empty disk by mistake; otherwise, as after a \
                  restore, export what you need, and then delete its folder"
@@ -246,6 +253,19 @@ impl Shipper {
             return None;
         }
         Some(Action::CleanUp(verdict.cleanups))
+    }
+
+    fn note_other_clusters(&mut self, catalog: &Catalog) {
+        let chains = find_other_clusters_chains(self.chain.cluster, catalog);
+        for chain in chains.difference(&self.upkeep.other_clusters_chains) {
+            warn!(
+                %chain,
+                folder = chain.folder(),
+                "the backup has a chain of another cluster, so a restore has to name its chain; give that cluster \
+                 another --kvorum-backup-url, and move its folder there"
+            );
+        }
+        self.upkeep.other_clusters_chains = chains;
     }
 
     /// A full disk refuses a claim, or the last uploads of an ended chain, until a survey has freed space.

@@ -109,7 +109,6 @@ impl ClusterHealthMonitor {
             Ok(()) => self.all_facts().await,
             Err(_) => {
                 let mut facts = self.collect_facts(viewer.check_identified().is_ok()).await;
-                // This covers the peers' reports too, because earlier releases send their prefixes.
                 let reports = facts.members.iter_mut().filter_map(|it| it.live.as_mut());
                 reports
                     .chain([&mut facts.own])

@@ -216,6 +216,7 @@ pub const OTHER_CLUSTER: Cause = &[
     "keeping a backup chain for good",
     "refused a raft request from a peer with an incompatible version or another cluster ID",
     "request sent was ignored by remote peer",
+    "the backup has a chain of another cluster",
     "this member and the peer have different histories",
 ];
 

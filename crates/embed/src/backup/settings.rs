@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvorum_backup::Policy;
+use kvorum_backup::{Founders, Policy};
 use kvorum_backup_store::{Bucket, Location, Recipients, describe_key_path};
 use kvorum_config::Config;
 use kvorum_member::start::NewMember;
@@ -106,8 +106,10 @@ impl BackupSettings {
 /// chain. A wrong setting is reported where the backup is set up.
 pub(crate) fn find_earlier_chain(config: &Config, founder: &NewMember) -> Option<String> {
     let bucket = BackupSettings::from_config(config).ok()??.bucket;
-    let founders = Vec::from_iter(founder.members.iter().map(|it| it.id()));
-    let found = bucket.find_earlier_chain(founder.owner.cluster, &founders);
+    let found = bucket.find_earlier_chain(&Founders {
+        cluster: founder.owner.cluster,
+        members: founder.members.iter().map(|it| it.id()).collect(),
+    });
     let warn = |error: &_| {
         warn!(action = "look for this cluster's data", %error, "backup request failed");
     };

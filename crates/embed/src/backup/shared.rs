@@ -68,6 +68,7 @@ impl SharedBackup {
         metrics.backup_base_age.set(base_age.as_secs_f64());
         metrics.backup_gaps.raise_to(status.gaps);
         metrics.backup_kept_chains.set(status.kept_chains as f64);
+        (metrics.backup_other_clusters_chains).set(status.other_clusters_chains as f64);
         let access = self.settings.bucket.folder_access();
         let is_private = access.is_open_to_everyone && self.settings.recipients.texts().is_empty();
         (metrics.backup_unreadable_chains).set(access.unreadable_chains as f64);

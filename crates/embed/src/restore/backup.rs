@@ -6,12 +6,14 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, anyhow, ensure};
 use kvorum_backup::{
-    Catalog, Chain, Predecessors, RestoreError, Restored, Target, WallTime, check_time, restore,
-    select_chains,
+    Catalog, Chain, Founders, Predecessors, RestoreError, Restored, Target, WallTime, check_time,
+    restore, select_chains,
 };
 use kvorum_backup_store::predecessors::note_for_source;
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_config::Config;
+use kvorum_member::cluster::ClusterMember;
+use kvorum_member::cluster::identity::cluster_id;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::restore::RestoreId;
 use kvorum_mvcc::Interval;
@@ -79,13 +81,22 @@ impl<'a> ContinuousBackup<'a> {
         &self,
         vfs: &OsVfs,
         scratch: &Path,
+        founders: &[ClusterMember],
     ) -> anyhow::Result<(Restored, Predecessors, Option<String>)> {
         let reader = self.open(self.read_identities()?)?;
         let (mut catalog, chain) = (self.list(&reader)?, &self.config.kvorum_restore_chain);
         let note = note_for_source(&catalog, chain);
-        let warning = select_chains(&mut catalog, chain, self.target, &reader).map_err(|problem| {
-            anyhow!("{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain")
-        })?;
+        let ask = |problem| {
+            anyhow!(
+                "{problem}; find one with `etcdutl backup list`, and name it in --kvorum-restore-chain"
+            )
+        };
+        if chain.is_empty() {
+            let members = Vec::from_iter(founders.iter().map(ClusterMember::id));
+            let cluster = cluster_id(members.iter().copied());
+            (Founders { cluster, members }.check_no_drill_has_followed(&catalog)).map_err(ask)?;
+        }
+        let warning = select_chains(&mut catalog, chain, self.target, &reader).map_err(ask)?;
         let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), scratch.to_owned());
         let restored = restore(&catalog, (self.target, now()), &reader, &directory);
         Ok((restored.map_err(|it| explain(&it))?, note, warning))
@@ -142,10 +153,10 @@ impl Source for ContinuousBackup<'_> {
         Ok(chains)
     }
 
-    fn describe(&self) -> anyhow::Result<(String, Vec<String>)> {
+    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
         let scratch =
             tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
-        let (restored, _, warning) = self.replay(&self.files.vfs, scratch.path())?;
+        let (restored, _, warning) = self.replay(&self.files.vfs, scratch.path(), founders)?;
         let keys = restored
             .state
             .read_view()
@@ -172,10 +183,10 @@ impl Source for ContinuousBackup<'_> {
         Ok(self.newest_revision.take().unwrap_or_default())
     }
 
-    fn fetch(&self) -> anyhow::Result<()> {
+    fn fetch(&self, founders: &[ClusterMember]) -> anyhow::Result<()> {
         let (vfs, state) = (&self.files.vfs, self.snapshot.with_file_name("export"));
         self.files.create_directory(&state)?;
-        let (restored, note, warning) = self.replay(vfs, &state)?;
+        let (restored, note, warning) = self.replay(vfs, &state, founders)?;
         PredecessorsFile::of_source(self.files).write(&note)?;
         for failure in &restored.failures {
             warn!(failure, "a part of the backup is unusable");

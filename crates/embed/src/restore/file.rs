@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use chrono::{DateTime, SecondsFormat, Utc};
 use kvorum_member::backend::import::BackendMetadata;
+use kvorum_member::cluster::ClusterMember;
 use kvorum_member::official::check_space_for_import;
 use kvorum_member::restore::RestoreId;
 use kvorum_storage::bolt::BoltReader;
@@ -114,7 +115,7 @@ impl Source for SnapshotFile {
         Ok(vec![verify_snapshot(&OsVfs::default(), &self.path)?])
     }
 
-    fn describe(&self) -> anyhow::Result<(String, Vec<String>)> {
+    fn describe(&self, _: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
         let (vfs, path) = (OsVfs::default(), &self.path);
         let snapshot = open_snapshot(&vfs, path)?;
         let read = kvorum_snapshot::read_keys(&snapshot);
@@ -131,7 +132,7 @@ impl Source for SnapshotFile {
         Ok((state, Vec::new()))
     }
 
-    fn fetch(&self) -> anyhow::Result<()> {
+    fn fetch(&self, _: &[ClusterMember]) -> anyhow::Result<()> {
         Ok(())
     }
 

@@ -114,7 +114,10 @@ impl<'a> Restore<'a> {
             let text = "the other members found it, and this one joins them";
             return Ok(RestoreEffect::Restores(text.to_owned(), Vec::new()));
         }
-        let (state, doubts) = self.source.describe().context(FAILED)?;
+        let (state, doubts) = self
+            .source
+            .describe(&self.restorer.settings().founders)
+            .context(FAILED)?;
         let mut text = format!("{state}, in a cluster of {founders}");
         for url in self.restorer.unlisted_urls() {
             let effect = match &answers[url] {
@@ -176,7 +179,9 @@ impl<'a> Restore<'a> {
         } else if request.has_expired() {
             Some("--kvorum-restore-until has passed")
         } else if self.has_receipt()? {
-            Some("--kvorum-restore has been used before, and would now bring back an old state")
+            Some(
+                "--kvorum-restore has been used before, and may have been left in the settings by mistake",
+            )
         } else {
             contents?;
             if let Err(error) = self.source.check_receipt_access()
@@ -254,7 +259,7 @@ impl<'a> Restore<'a> {
         // Peers must not agree with a proposal whose snapshot is about to be replaced.
         self.files.cancel()?;
         self.publish();
-        self.source.fetch()?;
+        self.source.fetch(&self.restorer.settings().founders)?;
         let in_own_backup = self.ask_own_backup(|it| it.newest_revision()).unwrap_or(0);
         let seen = in_own_backup
             .max(self.source.newest_revision()?)

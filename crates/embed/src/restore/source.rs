@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kvorum_member::cluster::ClusterMember;
 use kvorum_member::restore::RestoreId;
 
 pub(super) trait Source {
@@ -12,10 +13,10 @@ pub(super) trait Source {
     fn list_contents(&self) -> anyhow::Result<Vec<String>>;
 
     /// Reads all that a restore would, and says which state that gives, and the doubts about it. Leaves the data directory alone.
-    fn describe(&self) -> anyhow::Result<(String, Vec<String>)>;
+    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)>;
 
     /// Makes the snapshot available.
-    fn fetch(&self) -> anyhow::Result<()>;
+    fn fetch(&self, founders: &[ClusterMember]) -> anyhow::Result<()>;
 
     fn snapshot_path(&self) -> &Path;
 

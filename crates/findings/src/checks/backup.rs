@@ -102,6 +102,24 @@ pub(super) fn earlier_cluster(cluster: &ClusterFacts) -> Option<Finding> {
     })
 }
 
+pub(super) fn shared(cluster: &ClusterFacts) -> Option<Finding> {
+    let backups = cluster.members.iter().filter_map(|it| it.upkeep()?.backup);
+    let count = backups
+        .map(|it| it.other_clusters_chains)
+        .max()
+        .filter(|count| *count > 0)?;
+    let summary = text!(
+        "A restore has to name its chain, because the backup also has chains of other clusters: {count}.",
+        "恢复时必须指定备份链，因为备份中还有其他集群的 {count} 条备份链。"
+    );
+    let remedy = text!(
+        "Give each cluster, also a drill, a --kvorum-backup-url of its own. Then move the folders that a member's log \
+         names out of this backup; this finding ends within five minutes.",
+        "请为每个集群（包括演练集群）设置各自的 --kvorum-backup-url，然后将成员日志中列出的目录移出此备份，此项将在五分钟内消失。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
 pub(super) fn unverified(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     member.upkeep()?.backup?.is_unverified.then(|| {
         let summary = text!(
@@ -122,9 +140,9 @@ pub(super) fn unreadable(cluster: &ClusterFacts) -> Option<Finding> {
     let backups = || cluster.members.iter().filter_map(|it| it.upkeep()?.backup);
     let count = backups().map(|it| it.unreadable_chains).max()?;
     let remedy = text!(
-        "Put the members' users into one group, give the backup's folder to that group, and run `chmod 770` on it. The \
-         members open their chains to the group within an hour, or when they restart.",
-        "请将各成员的用户加入同一个组，把备份目录交给该组，并对其执行 `chmod 770`。成员会在一小时内或重启时向该组开放其备份链。"
+        "Put the members' users into one group. Then run `chgrp -R GROUP FOLDER` and `chmod -R g+rwX,o= FOLDER` on the \
+         backup's folder, as root. New chains are open to that group by themselves.",
+        "请将各成员的用户加入同一个组，然后以 root 身份对备份目录执行 `chgrp -R GROUP FOLDER` 和 `chmod -R g+rwX,o= FOLDER`。新的备份链会自动向该组开放。"
     );
     if count > 0 {
         let summary = text!(

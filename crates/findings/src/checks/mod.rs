@@ -94,6 +94,7 @@ pub const CHECKS: &[Check] = &[
     check("stale-backup", Needs::Upkeep, Cluster(backup::stale)),
     check("failing-backup", Needs::Upkeep, EachMember(backup::failing)),
     check("unreadable-backup", Needs::Upkeep, Cluster(backup::unreadable)),
+    check("shared-backup", Needs::Upkeep, Cluster(backup::shared)),
     check("unverified-backup", Needs::Upkeep, EachMember(backup::unverified)),
     check("kept-backup", Needs::Upkeep, Cluster(backup::kept)),
     check("no-backup", Needs::Upkeep, Cluster(backup::missing)),

@@ -27,11 +27,45 @@ fn drill_does_not_replace_an_idle_cluster() {
     assert_eq!((diff.code, &*diff.stdout), (Some(1), "~ key\n"), "{diff:?}");
     drill.cluster.terminate(0);
 
-    site.wait_for("a finding", || site.doctor().contains("[kept-backup]"));
+    site.wait_for("a finding", || site.doctor().contains("[shared-backup]"));
     site.wait_for("the export to ask", || {
         site.backup("verify").stderr.contains("--chain")
     });
     site.assert_restores(&format!("verify --chain {chain}"), real);
+}
+
+/// A cluster that is lost cannot contradict the record, so its restore brought back what the drill had written.
+#[test]
+fn drill_does_not_replace_a_lost_cluster() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    let Some((mut site, mut drill)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None))
+    else {
+        return;
+    };
+    site.put_and_ship("real");
+    let chain = site.spans()[0]["chain"].as_str().expect("an ID").to_owned();
+    site.cluster.kill(0);
+    site.cluster.wipe_data(0);
+    drill.url.clone_from(&site.url);
+    drill.launch(&[
+        "--kvorum-backup-url",
+        &site.url,
+        "--kvorum-restore",
+        &site.url,
+    ]);
+    drill.put_and_ship("drill");
+    drill.cluster.terminate(0);
+
+    site.cluster.add_flags(0, &["--kvorum-restore", &site.url]);
+    let refused = site.run(site.cluster.build_launch_command(0).arg("--kvorum-check"));
+    let said = format!("{}{}", refused.stdout, refused.stderr);
+    assert!(
+        said.contains("perhaps a drill") && refused.code != Some(0),
+        "{refused:?}"
+    );
+    site.launch(&["--kvorum-restore-chain", &chain]);
+    assert_eq!(site.cluster.etcdctl_ok(&["get", "key"]), "key\nreal\n");
+    site.wait_for("a finding", || site.doctor().contains("[shared-backup]"));
 }
 
 /// The plan deleted this cluster's keys, and put in the other's.

@@ -1,7 +1,7 @@
 //! Members that write to one folder under different user IDs.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 use std::process::Command;
 
@@ -104,7 +104,7 @@ fn group_that_may_upload_may_also_restore() {
 }
 
 #[test]
-fn folder_that_is_open_to_everyone_leaks_nothing_and_the_remedy_works() {
+fn folder_that_is_open_to_everyone_leaks_nothing_until_it_is_given_to_a_group() {
     let Some(mut site) = prepare_site(0o777) else {
         return;
     };
@@ -136,4 +136,55 @@ fn folder_that_is_open_to_everyone_leaks_nothing_and_the_remedy_works() {
     site.wait_for("the finding to go", || {
         !site.doctor().contains("[unreadable-backup]")
     });
+}
+
+/// The receipts' folder belonged to root, and the real restore could not leave its own.
+#[test]
+fn rehearsal_by_root_does_not_lock_the_folders_owner_out() {
+    let Some((site, mut drill)) = prepare_site(0o700).zip(Site::new(&[Kvorum], None)) else {
+        return;
+    };
+    chown(site.folder(), Some(GROUP + 1), None).expect("root may");
+    drill.url.clone_from(&site.url);
+    drill.launch(&["--kvorum-backup-url", &site.url]);
+    drill.put_and_ship("precious");
+    drill.cluster.kill(0);
+    drill.cluster.wipe_data(0);
+    drill.launch(&["--kvorum-restore", &site.url]);
+    let receipts = fs::metadata(site.folder().join("restores")).expect("a receipt");
+    assert_eq!(receipts.uid(), GROUP + 1);
+}
+
+/// Members that wait for a restore survey nothing, so the remedy must work without them.
+#[test]
+fn doctors_remedy_for_private_chains_needs_no_running_member() {
+    let Some(mut site) = prepare_site(0o777) else {
+        return;
+    };
+    site.launch(&[]);
+    site.put_and_ship("precious");
+    site.wait_for("both chains", || site.spans().len() == 2);
+    site.cluster.restart(0);
+    let remedy = ["chgrp -R GROUP FOLDER", "chmod -R g+rwX,o= FOLDER"];
+    site.wait_for("the remedy", || {
+        let words = Vec::from_iter(site.doctor().split_whitespace().map(str::to_owned)).join(" ");
+        remedy.iter().all(|it| words.contains(it))
+    });
+    (0..2).for_each(|member| site.cluster.kill(member));
+    let script =
+        (remedy.join(" && ").replace("GROUP", &GROUP.to_string())).replace("FOLDER", "\"$0\"");
+    assert_eq!(
+        site.run(
+            Command::new("/bin/sh")
+                .args(["-c", &script])
+                .arg(site.folder())
+        )
+        .code,
+        Some(0)
+    );
+    assert_eq!(
+        verify_as(&site, GROUP + 9, &format!("--groups={GROUP}")).code,
+        Some(0)
+    );
+    assert_eq!(verify_as(&site, GROUP + 9, "--clear-groups").code, Some(1));
 }

@@ -77,7 +77,7 @@ fn restore_setting_works_once() {
         cluster.wipe_data(member);
     }
     (0..3).for_each(|member| cluster.launch(member));
-    assert_waits(&cluster, 0, "would now bring back an old state");
+    assert_waits(&cluster, 0, "has been used before");
     let date = run_to_completion(
         Command::new("date").args(["-u", "-d1 hour", "+%FT%RZ"]),
         "",

@@ -10,7 +10,7 @@ use super::steps::{
 };
 use super::{KEY, start_with_data};
 
-const USED: &str = "would now bring back an old state";
+const USED: &str = "has been used before";
 
 fn deadline(distance: &str) -> String {
     format!("--kvorum-restore-until={}", date(&["-d", distance]))

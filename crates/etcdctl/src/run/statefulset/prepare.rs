@@ -158,8 +158,10 @@ async fn list_predecessors(line: &ParsedArgs) -> Result<(String, String), Comman
         .split(|it| *it == b'=')
         .skip_while(|it| *it != b"--chain");
     let chain = String::from_utf8_lossy(words.nth(1).unwrap_or_default()).into_owned();
-    let listed = with_receipt(line, move |it| it.predecessors(&chain)).await?;
-    listed.map_err(|error| file_error("read", Path::new("the backup"), &error))
+    let [url, token] =
+        ["initial-advertise-peer-urls", "initial-cluster-token"].map(|it| line.string_flag(it));
+    let listed = with_receipt(line, move |it| it.predecessors(&chain, &url, &token)).await?;
+    listed.map_err(|error| file_error("restore", Path::new("the backup"), &error))
 }
 
 /// The bootstrap Job remembers that a cluster has formed, but tools may create it again after all volumes are lost.

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use kvorum_backup::Founders;
 use kvorum_backup_store::{Bucket, Location};
 use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
 
@@ -12,7 +13,14 @@ use kvorum_member::cluster::identity::{cluster_id, initial_member_id};
 /// The backup has not answered, which proves nothing.
 pub fn find_earlier_chain(url: &str, peer_url: &str, token: &str) -> io::Result<Option<String>> {
     let bucket = Bucket::new(&url.parse::<Location>().map_err(io::Error::other)?)?;
-    let founder = initial_member_id(&[peer_url.to_owned()], token);
-    let found = bucket.find_earlier_chain(cluster_id([founder]), &[founder])?;
+    let found = bucket.find_earlier_chain(&only_founder(peer_url, token))?;
     Ok(found.map(|it| it.folder()))
+}
+
+pub(super) fn only_founder(peer_url: &str, token: &str) -> Founders {
+    let founder = initial_member_id(&[peer_url.to_owned()], token);
+    Founders {
+        cluster: cluster_id([founder]),
+        members: vec![founder],
+    }
 }

@@ -5,6 +5,7 @@ use kvorum_backup_store::{BackupReader, Identities};
 use kvorum_cli::CommandError;
 use kvorum_member::restore::RestoreId;
 
+use super::founding::only_founder;
 use super::open::open_backup;
 
 /// The place in a backup where a restore is recorded. Its methods block.
@@ -34,12 +35,24 @@ impl RestoreReceipt {
     }
 
     /// The file that tells a restored member which histories it follows: its path in the data directory, and its text.
-    /// `chain` is the export's `--chain`.
+    /// `chain` is the export's `--chain`, and `peer_url` and `token` are the member's.
     ///
     /// # Errors
-    /// The backup cannot be listed.
-    pub fn predecessors(&self, chain: &str) -> std::io::Result<(String, String)> {
-        let note = note_for_source(&self.reader.list()?, chain);
+    /// The backup cannot be listed, or the export might have a drill's data.
+    pub fn predecessors(
+        &self,
+        chain: &str,
+        peer_url: &str,
+        token: &str,
+    ) -> std::io::Result<(String, String)> {
+        let catalog = self.reader.list()?;
+        if chain.is_empty() {
+            let checked = only_founder(peer_url, token).check_no_drill_has_followed(&catalog);
+            checked.map_err(|problem| {
+                std::io::Error::other(format!("{problem}; name one in restore.chain"))
+            })?;
+        }
+        let note = note_for_source(&catalog, chain);
         Ok((format!("member/state/{FILE_NAME}"), encode(&note)))
     }
 

@@ -80,7 +80,11 @@ impl Backups {
         };
         // This chain stands for the backup of a member that was removed long ago.
         let (mut bucket, start) = (SimBucket::default(), Moment::default());
-        let ancient = ChainId::default().name(Object::Base(Position::default()));
+        let ancient = ChainId {
+            cluster: CLUSTER,
+            ..ChainId::default()
+        }
+        .name(Object::Base(Position::default()));
         bucket.execute(BucketCall::Put(ancient, Bytes::new()), start, start);
         Self {
             is_enabled: config.has_random_faults
