@@ -144,6 +144,7 @@ impl AutoCompaction {
         if !waited || target <= 0 || target == self.compacted {
             return None;
         }
+        // Only the first compaction has to wait a whole period, for the samples to reach that age.
         if let Retention::Time(period) = self.retention {
             self.delay = period.min(COMPACT_INTERVAL_MAX);
         }
@@ -155,6 +156,10 @@ impl AutoCompaction {
         if self.sampled_revisions.len() > samples_per_period(self.retention) {
             self.sampled_revisions.pop_front();
         }
+        assert!(
+            self.sampled_revisions.len() <= samples_per_period(self.retention),
+            "no more samples may be kept than one period needs"
+        );
         self.next_check = Some(now + sample_interval(self.retention));
     }
 }

@@ -132,6 +132,7 @@ impl CompactWhenFull {
         let is_urgent = fullness.holds_back_writes || size > self.size_before_compaction;
         let cause = match fullness {
             _ if size >= Self::threshold_bytes(fullness.quota) => FullResource::Quota,
+            // Memory and disk space are freed with a delay, so they still look full right after a compaction.
             _ if (is_paused && !is_urgent) || fullness.is_compacting => return Ok(None),
             Fullness {
                 is_memory_tight: true,
@@ -147,6 +148,7 @@ impl CompactWhenFull {
             return Ok(None);
         };
         let freeable = view.bytes_freed_by_compacting(newest)?;
+        // A store that stays nearly full would otherwise be compacted at each poll, for a few bytes each time.
         if freeable == 0 || (is_paused && freeable < size / PETTY_DIVISOR) {
             return Ok(None);
         }
@@ -154,6 +156,7 @@ impl CompactWhenFull {
             true => freeable,
             false => freeable.min(size / FREED_DIVISOR),
         };
+        // Search for the oldest revision that frees enough, so that as much history as possible stays.
         let (mut too_old, mut revision) = (view.compact_revision(), newest);
         while too_old + 1 < revision {
             let middle = too_old.midpoint(revision);

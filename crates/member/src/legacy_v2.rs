@@ -34,6 +34,7 @@ impl V2Effect {
     pub(crate) fn from_entry(entry: &Entry, membership: &Membership) -> Option<Self> {
         if entry.r#type() == EntryType::EntryConfChange {
             let change = MembershipChange::from_entry(entry)?;
+            // A change that is rejected writes no membership record, and so uses no v2 index.
             membership.check_change(&change).ok()?;
             // Removing a member deletes one v2 record and creates another.
             return Some(Self::Skip(

@@ -63,6 +63,7 @@ struct Row {
 impl Row {
     fn check(&self, added: PrefixUse) -> Result<(), PrefixQuotaExceeded> {
         let exceeds = |used: u64, added: u64, limit: Option<u64>| {
+            // A write that adds nothing must pass even if the prefix is already over its limit.
             added > 0 && limit.is_some_and(|it| used + added > it)
         };
         match &self.quota {
@@ -80,6 +81,7 @@ impl Row {
     fn settle(&mut self, view: &View) {
         let ((revision, bytes), prefix) = (self.settled, &self.quota.prefix);
         self.quota.keys = view.count_live_keys(&interval_of(prefix));
+        // This view does not have all changes since that revision, so the estimate of the bytes has to stay.
         if !(view.compact_revision()..=view.current_revision()).contains(&revision) {
             return;
         }
@@ -222,6 +224,7 @@ impl PrefixQuotas {
                 row.check(*added)?;
             }
         }
+        // Nothing is counted until every row has passed, so that a refused request uses up no quota.
         for (row, added) in growth {
             let Row {
                 quota, unconfirmed, ..
@@ -234,6 +237,7 @@ impl PrefixQuotas {
 
     fn add_put(&self, put: &PutRequest, view: &View, growth: &mut Growth) {
         for row in self.rows_of(&put.key) {
+            // Looking up the key is needed only to count new keys, or to learn the size of a value that is kept.
             let is_key_needed = put.ignore_value || self.rows[row].quota.keys_max.is_some();
             let existing = is_key_needed.then(|| view.key_metadata(&put.key));
             let added = growth.entry(row).or_default();
@@ -261,6 +265,7 @@ impl PrefixQuotas {
             }
             growth
         });
+        // Only one branch will run, and it is not known yet which, so each row counts the larger growth.
         for (row, added) in other {
             let most = larger.entry(row).or_default();
             (most.bytes, most.keys) = (most.bytes.max(added.bytes), most.keys.max(added.keys));

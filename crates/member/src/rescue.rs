@@ -90,6 +90,7 @@ pub(crate) fn plan_single_member(
     let mut kept = 0;
     for entry in &recovered.entries {
         let change = accepted_membership_change(entry, &membership)?;
+        // Adopting this entry would leave the survivor outside its own cluster.
         if entry.index() > known_commit && change == Some(MembershipChange::Remove(local_id)) {
             break;
         }

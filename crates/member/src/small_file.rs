@@ -24,6 +24,7 @@ pub(crate) fn replace(
     bytes: &[u8],
 ) -> io::Result<()> {
     let temporary = directory.join(temporary);
+    // An interrupted call may have left the temporary file, and creating it anew would then fail.
     remove_if_present(vfs, &temporary)?;
     let mut file = vfs.open(&temporary, OpenMode::CreateNew { mode: FILE_MODE })?;
     file.write_through(0, bytes)?;

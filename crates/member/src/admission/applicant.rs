@@ -112,6 +112,7 @@ impl Applicant {
         data: OldData,
     ) -> Self {
         let (votes, archive) = match record.map(|record| &record.stage) {
+            // The earlier process may have moved some of the old files, so the rest must go to the same archive.
             Some(&AdmissionStage::Accepted { votes, archive }) => (Some(votes), archive),
             Some(&AdmissionStage::Entered { votes }) => (Some(votes), member.id().0),
             Some(AdmissionStage::Stopped { .. }) | None => (None, member.id().0),
@@ -231,6 +232,8 @@ impl Applicant {
                     (JoinStep::Enter { .. }, Some(cluster), Some(votes)) => {
                         ApplicantAction::Enter(self.record(cluster, members, votes))
                     }
+                    // This process has not asked to enter, so the member that is listed with its ID must be another
+                    // one.
                     _ => ApplicantAction::GiveUp("the new member ID is already in use".to_owned()),
                 }
             }
@@ -256,6 +259,7 @@ impl Applicant {
         let original = members
             .iter()
             .find(|it| Some(it.id().0) == self.request.former_id);
+        // The owner of this data is still a member at another address, so this host may be a copy of it.
         if let Some(original) = original.filter(|it| !self.request.shares_url_with(it)) {
             return ApplicantAction::GiveUp(format!(
                 "its data directory belongs to member {:?} ({}) at {}; if this host is a clone, empty the directory",
@@ -276,6 +280,8 @@ impl Applicant {
             }
             _ => {}
         }
+        // The successor of a voter votes too. An earlier decision also stands, because the predecessor may have been
+        // removed since.
         let has_voted = predecessor.is_some_and(|old| !old.is_learner);
         let votes = flags.joins_as_voter() || has_voted || self.votes == Some(true);
         let replaces = predecessor.map(|old| old.id().0);

@@ -49,6 +49,7 @@ fn apply_login(
     early_effects: &mut VecDeque<ApplyEffect>,
 ) -> Result<AuthResult, RequestError> {
     state.cluster().auth.password_hash_for_login(&login.name)?;
+    // The applied index advances only after the entry, so the login is at the next one.
     let index = LogIndex(state.applied.0 + 1);
     // etcd members that issue JWTs write login entries without a token secret.
     if !login.simple_token.is_empty() {

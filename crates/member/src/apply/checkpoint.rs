@@ -125,6 +125,7 @@ fn rebuild_lease_table(imported: &BackendMetadata, store: &Store) -> LeaseTable 
         grants.grant(id, lease.ttl);
         grants.set_remaining_ttl(id, lease.remaining_ttl);
     }
+    // Without leases no key can be attached, which saves a scan of all keys.
     if !grants.is_empty() {
         for (key, pair) in store.view().live_keys(&Interval::all()) {
             if pair.lease() != LeaseId(0) {

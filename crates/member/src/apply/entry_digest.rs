@@ -86,6 +86,8 @@ impl ReplicatedState {
                 for event in &batch.events[..] {
                     state = mix_hash(state, record_checksum(&event.record).into());
                 }
+                // The digest must cover every record of the entry, so those that the batch leaves out are read from the
+                // store.
                 if batch.omitted > 0 {
                     let rest = Revision {
                         main: batch.revision,

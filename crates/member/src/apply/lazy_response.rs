@@ -190,6 +190,8 @@ impl ProtoSink for PartSink {
     }
 
     fn write_message_field(&mut self, field: u32, message: &impl NestedMessage) {
+        // The length is known only after the fields are written. An empty part holds the place of the prefix, and
+        // `swap_remove` moves the real one there from the end.
         let (prefix_position, start) = (self.parts.len(), self.length);
         self.push(Bytes::new());
         message.write_fields(self);

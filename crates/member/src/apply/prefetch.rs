@@ -47,6 +47,7 @@ fn first_bytes_field(mut message: &[u8], number: u32) -> Option<&[u8]> {
     while !message.is_empty() {
         let (field, kind) = decode_key(&mut message).ok()?;
         let length = decode_varint(&mut message).ok()?;
+        // For a varint field, the number just read was its value, so that field has been skipped already.
         if kind != WireType::Varint {
             return message
                 .get(..usize::try_from(length).ok()?)

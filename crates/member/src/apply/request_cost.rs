@@ -33,6 +33,7 @@ pub(super) fn apply_cost(state: &ReplicatedState, request: &Payload, cap: usize)
 }
 
 pub(super) fn put_cost(view: &View, put: &PutRequest) -> usize {
+    // These options make a put look at the stored pair, so its size counts.
     match put.prev_kv || put::requires_existing_key(put) {
         true => value_cost(view, &put.key),
         false => 1,

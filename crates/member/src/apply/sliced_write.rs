@@ -81,6 +81,7 @@ impl SlicedWrite {
                 Ok(is_done.then_some(ApplyResponse::LeaseRevoke { revision }))
             }
         };
+        // Each slice sums up its own records, so that the last one need not read them all for the digest.
         let written = writer.txn().records_after(self.checksums.len());
         self.checksums
             .extend(written.map(|record| record_checksum(&record)));

@@ -42,6 +42,7 @@ pub(super) fn apply_to_legacy_store(state: &mut ReplicatedState, entry: &Entry) 
         .map(|store| store.import_id())
     {
         None => state.cluster_mut().legacy_v2 = None,
+        // A store that has been sealed for its import must not change any more.
         Some(Some(_sealed)) => return false,
         Some(None) => {}
     }

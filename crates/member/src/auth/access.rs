@@ -198,6 +198,7 @@ impl PermissionChecker<'_> {
         if let Some(grants) = grants {
             self.check_lease_access(LeaseId(put.lease), grants)?;
         }
+        // The response shows the previous value, so the caller must be allowed to read it.
         if put.prev_kv {
             self.check_read(&put.key, &[])?;
         }
@@ -206,6 +207,7 @@ impl PermissionChecker<'_> {
 
     fn check_delete(self, delete: &DeleteRangeRequest) -> CheckResult {
         self.check_permission_on_range(AccessKind::Write, &delete.key, &delete.range_end)?;
+        // The response shows the deleted values, so the caller must be allowed to read them.
         if delete.prev_kv {
             self.check_read(&delete.key, &delete.range_end)?;
         }
@@ -233,6 +235,7 @@ impl PermissionChecker<'_> {
             return Ok(());
         }
         self.check_identified()?;
+        // The user may have been deleted or given a new password since the caller was identified.
         if self.principal.revision < self.store.status.revision {
             return Err(RequestError::AuthOldRevision);
         }
@@ -264,6 +267,7 @@ impl PermissionChecker<'_> {
             let ranges = roles().flat_map(|role| role.granted_ranges(right));
             return inverted_range::is_inverted_range_permitted(ranges, key, range_end);
         }
+        // No single role has to cover the whole range, so continue at the farthest end that any role reaches.
         let mut next = key;
         loop {
             match roles()

@@ -82,6 +82,7 @@ impl AuthStore {
 
     pub(crate) fn grant_role(&mut self, name: &str, role: &str) -> ChangeResult {
         let mut user = self.copy_user(name)?;
+        // The root role needs no entry in the store, because the permission checks go by its name alone.
         if role != ROOT {
             self.role(role)?;
         }

@@ -57,18 +57,21 @@ fn insert(tree: &mut RedBlackTree, range: GrantedRange) {
     };
     let side = usize::from(range >= node.range);
     insert(&mut node.children[side], range);
+    // The tree needs rebalancing only where the insertion has left a red child with a red child of its own.
     let red_child = node.children[side].as_ref().filter(|child| child.is_red);
     let Some(grandchild) = red_child.and_then(|child| child.children.iter().position(is_red))
     else {
         return;
     };
     node.is_red = true;
+    // With two red children, recoloring keeps the number of black nodes on each path, so nothing is rotated.
     if is_red(&node.children[1 - side]) {
         for child in &mut node.children {
             set_root_color(child, false);
         }
         return;
     }
+    // Lifting the child would hand an inner grandchild to this red node, so that grandchild is lifted first.
     if grandchild != side {
         rotate_up(&mut node.children[side], grandchild);
     }

@@ -44,6 +44,7 @@ fn sort_like_go(list: &mut [Permission], floor: Option<Bytes>, history: Partitio
     samples.sort_by_key(|index| &list[*index].key);
     list.swap(0, samples[1]);
     let pivot = list[0].key.clone();
+    // No key in the list is below the floor, so those that equal the pivot belong in front and need no sorting.
     if floor.as_ref() == Some(&pivot) {
         let (equal, _) = partition(&mut list[1..], |key| *key <= pivot);
         return sort_like_go(&mut list[1 + equal..], floor, history);

@@ -119,6 +119,7 @@ impl StoredRole {
             }
         };
         self.permissions.insert(&new.key, group.into());
+        // The new permission may grant less than the one it replaces, and `cover` can only add ranges.
         if replaced.is_some_and(|old| old != new) {
             self.rebuild_coverage_around(&new.key);
         }

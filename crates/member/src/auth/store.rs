@@ -117,6 +117,7 @@ impl AuthStore {
     /// `RoleNotFound`.
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, RequestError> {
         let stored = self.role(role)?;
+        // The root role may do everything whatever has been granted to it, so it is shown with access to all keys.
         if role != ROOT {
             return Ok(stored.permissions().cloned().collect());
         }

@@ -128,6 +128,8 @@ impl<'a> BackendEncoder<'a> {
             let (start, end) = (self.returned_bytes, self.returned_bytes + bytes);
             if written.len() >= end {
                 buffer.clear();
+                // Handing over the writer's buffer saves a copy of the chunk. That works only if the chunk is at its
+                // start, and pays only if little follows, because the rest has to be copied instead.
                 if start > 0 || written.len() - end > SPARE_BYTES {
                     buffer.extend_from_slice(&written[start..end]);
                     self.returned_bytes = end;
@@ -138,6 +140,7 @@ impl<'a> BackendEncoder<'a> {
                 written.truncate(end);
                 return Ok(Some(std::mem::replace(written, buffer)));
             }
+            // Returned bytes are dropped only now, so that the rest of a large value is not moved for each chunk.
             written.drain(..std::mem::take(&mut self.returned_bytes));
             match self.items.next().transpose()? {
                 Some(BorrowedItem::Change { key, pair }) => {
@@ -155,6 +158,10 @@ impl<'a> BackendEncoder<'a> {
                 }
             }
         }
+        assert_eq!(
+            self.returned_bytes, 0,
+            "the tail of the file must not repeat bytes of an earlier chunk"
+        );
         let remaining = self.tail.split_off(bytes.min(self.tail.len()));
         let last = std::mem::replace(&mut self.tail, remaining);
         Ok((!last.is_empty()).then_some(last))

@@ -123,6 +123,7 @@ impl BackendMetadata {
             }
         }
         for bucket in schema::BUCKETS {
+            // The key history may not fit in memory, so `KeyBucketReader` streams it instead.
             if bucket != schema::KEY {
                 for_each_pair(file, bucket, |key, value| {
                     imported.import_pair(bucket, key, value)
@@ -382,6 +383,7 @@ fn decode_record(
             "two records in the database's key bucket have the same revision",
         ));
     }
+    // `snapshot restore --bump-revision` writes an empty record, which has no key or revisions to check.
     let raises_revision = stored.is_empty() && !tombstone;
     if pair.key.is_empty() && !raises_revision {
         return Err(InvalidPair::Contradiction(

@@ -72,6 +72,7 @@ fn collect_writes_rejecting_duplicates(
         if let Request::RequestTxn(nested) = request {
             let success = collect_writes_rejecting_duplicates(&nested.success)?;
             let failure = collect_writes_rejecting_duplicates(&nested.failure)?;
+            // Only one of the two branches runs, so a key that both put counts once.
             for key in success.puts.union(&failure.puts) {
                 all.add_put_rejecting_duplicate(key)?;
             }

@@ -169,6 +169,7 @@ fn decode_cached_hash(body: &mut Bytes, image: &mut StoreImage) -> Option<()> {
         bytes: section.try_get_u64_le().ok()?,
     };
     match kept.segment {
+        // No segment has the ID 0, so `encode_body` uses it to mark the block hashes.
         SegmentId(0) => image.block_hashes = section,
         _ => image.segment_hashes.push(kept),
     }

@@ -189,6 +189,7 @@ pub(super) fn write_all_segments<V: Vfs>(
     apply: &mut Apply,
 ) -> Result<Manifest, ReplayError> {
     run_until_idle(executor, apply)?;
+    // Capturing seals the last run, so the pending work is done once more to write it.
     let sealed = capture_checkpoint(apply);
     run_until_idle(executor, apply)?;
     let files: BTreeMap<_, _> = apply.segment_files().iter().map(|it| (it.id, it)).collect();

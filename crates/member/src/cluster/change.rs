@@ -56,6 +56,7 @@ impl MembershipChange {
         let id = MemberId(change.node_id());
         let number = change.r#type.unwrap_or_default();
         let kind = ConfChangeType::try_from(number).map_err(|_| InvalidConfChange::Kind(number))?;
+        // A removal has no context to decode.
         if kind == ConfChangeType::ConfChangeRemoveNode {
             return Ok(Self::Remove(id));
         }
@@ -69,6 +70,7 @@ impl MembershipChange {
         }
         Ok(match kind {
             ConfChangeType::ConfChangeUpdateNode => Self::Update(member),
+            // Raft has no type for a promotion, which is logged as the addition of a voter with this mark.
             _ if context.is_promote => Self::Promote(id),
             _ => {
                 member.is_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;

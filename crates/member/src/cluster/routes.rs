@@ -87,6 +87,7 @@ impl PeerRoutes {
             let oldest = self.unlisted().next().map(|(id, _)| id);
             self.announced.retain(|(id, _)| Some(*id) != oldest);
         }
+        // The route to a listed peer comes from the member list, whatever URLs it announces.
         is_news && !self.listed.contains_key(&from)
     }
 

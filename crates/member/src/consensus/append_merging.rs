@@ -41,6 +41,7 @@ fn is_continued_by(previous: &Message, next: &Message) -> bool {
 fn fit_together(previous: &Message, next: &Message, bytes_max: u64) -> bool {
     let entries = previous.entries.iter().chain(&next.entries);
     let bytes = entries.map(|it| (it.data.len() + it.context.len()) as u64);
+    // Merging with an empty append makes no message larger, so it is allowed even beyond the limit.
     previous.entries.is_empty() || next.entries.is_empty() || bytes.sum::<u64>() <= bytes_max
 }
 

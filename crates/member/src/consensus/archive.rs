@@ -95,6 +95,7 @@ impl LogArchive {
 
     /// The terms of enough entries from `first` on to fill `bytes`.
     pub(super) fn terms_from(&self, first: u64, bytes: u64) -> Vec<(LogIndex, Term)> {
+        // The first span may have only one entry left, and the division rounds down, so two more are taken.
         let spans = self
             .spans_from(first)
             .take(2 + (bytes / SPAN_BYTES) as usize);

@@ -255,6 +255,7 @@ pub(crate) fn check_message(
     check_entry_count_and_order(kind, message)?;
     check_terms(kind, message)?;
     for entry in &message.entries {
+        // A normal entry is always valid. Any other is converted here only to see whether that fails.
         if entry.r#type.unwrap_or_default() != raftpb::EntryType::EntryNormal as i32 {
             entry_from_wire(entry.clone())?;
         }

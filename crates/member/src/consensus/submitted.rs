@@ -48,6 +48,7 @@ impl SubmittedProposals {
 
     /// Returns whether the proposal was still waiting.
     pub(super) fn remove(&mut self, id: RequestId) -> bool {
+        // Proposals are answered almost in order, so trying the oldest one first usually saves the search.
         if self.proposals.pop_front_if(|it| it.id == id).is_some() {
             return true;
         }

@@ -17,6 +17,7 @@ impl WalFeed {
     /// Starts a read from `next`, unless one is running. Returns where it can begin, if that is known.
     #[expect(clippy::option_option, reason = "whether to read, and from where")]
     pub(super) fn start_read(&mut self, matched: u64, next: u64) -> Option<Option<WalPosition>> {
+        // A lost batch is read again after the last acknowledged entry, so the nearest position before that stays.
         let oldest = self
             .positions
             .range(..=matched + 1)

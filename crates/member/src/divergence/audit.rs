@@ -148,9 +148,11 @@ impl DivergenceAudit {
             self.dispute.as_mut()?.digests.remove(&peer);
             return None;
         };
+        // A peer may have only a part of the requested entries, but a digest of any others is no answer.
         if requested.intersection(span) != Some(span) {
             return None;
         }
+        // The vote is compared with the dispute's own copy, because the entry may have left the history by now.
         if let Some(dispute) = &mut self.dispute
             && span == EntrySpan::single(dispute.index)
             && theirs.log == dispute.log_sum
@@ -158,6 +160,7 @@ impl DivergenceAudit {
             dispute.digests.insert(peer, theirs.state);
             return None;
         }
+        // A digest of fewer entries cannot be compared, so give up if some of them are no longer retained.
         let ours = history
             .digest_of_retained_entries(span)
             .filter(|ours| ours.span == span)?
@@ -171,9 +174,11 @@ impl DivergenceAudit {
             progress.checked = span.last;
             self.verified = self.verified.max(span.last);
         } else if span.first < span.last {
+            // One of several entries differs, so narrow the search to this span and ask for its first half.
             progress.checked = LogIndex(span.first.0 - 1);
             progress.differs_by = Some(span.last);
         } else {
+            // The earliest difference is the one to settle, because later ones may only be its consequences.
             if self.dispute.as_ref().is_none_or(|it| span.first < it.index) {
                 self.dispute = Some(DisputedEntry {
                     index: span.first,

@@ -210,6 +210,7 @@ pub(super) fn encode(record: &HistoryRecord) -> String {
 pub(super) fn decode(bytes: &[u8]) -> Result<HistoryRecord, Option<u64>> {
     let text = std::str::from_utf8(bytes).map_err(|_| None)?;
     let (body, checksum) = text.rsplit_once("checksum ").ok_or(None)?;
+    // The checksum comes first, so that a damaged version number is not taken for that of a later release.
     if u32::from_str_radix(checksum.trim_end(), 16) != Ok(crc32c::crc32c(body.as_bytes())) {
         return Err(None);
     }

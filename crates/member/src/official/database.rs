@@ -104,6 +104,7 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
         let end = LogIndex(start.0 + recovered.entries.len() as u64);
         let applied = self.imported.applied;
         let stored_term = self.imported.term;
+        // A database from before etcd 3.5 has no term to compare, so it is enough that the WAL has the entry.
         let term =
             term_at(recovered, applied).filter(|term| stored_term.0 == 0 || *term == stored_term);
         term.ok_or(ConversionError::WalMismatch {
@@ -160,6 +161,7 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
 pub(crate) fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option<Term> {
     let start = recovered.snapshot.index();
     match index.0.checked_sub(start)?.checked_sub(1) {
+        // The index is that of the snapshot record, which holds the term in place of the entry.
         None => Some(Term(recovered.snapshot.term.unwrap_or_default())),
         Some(at) => {
             let entry = recovered.entries.get(usize::try_from(at).ok()?)?;

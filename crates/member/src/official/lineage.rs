@@ -86,6 +86,7 @@ pub(super) fn select_database<V: Vfs>(
         return Ok(None);
     }
     let database = database?;
+    // If the WAL reaches back to our checkpoint but lacks its last entry, it is not the log that we applied.
     let is_same_log = is_continued || index.0 < recovered.snapshot.index();
     if is_same_log && descends_from(&database, &own, &directory)? {
         return Ok(Some(database));

@@ -66,6 +66,7 @@ pub(super) fn replay_membership(
         if !matches!(effect, Some(V2Effect::Skip(_))) {
             continue;
         }
+        // Apply accepts no gap in the log, and the other entries have been left out.
         let index = Some(apply.applied_index().0 + 1);
         let renumbered = Entry {
             index,
@@ -110,6 +111,7 @@ pub fn correct_membership_from_snapshot(
     database: &Membership,
     snapshot: &Snapshot,
 ) -> Result<Option<Membership>, V2StoreError> {
+    // Kvorum 0.1 and older sent no v2 store, so there is nothing to compare with.
     if snapshot.data().is_empty() {
         return Ok(None);
     }

@@ -46,6 +46,7 @@ pub(crate) fn plan_takeover<'a, V: Vfs>(
     let mut log = Cow::Borrowed(recovered);
     if let Some(members) = members.as_ref().filter(|_| has_v2_store(cluster.version)) {
         for at in membership::find_rejected_learners(&log.entries, members, &cluster.membership) {
+            // Our apply would add the learner that etcd has rejected. An empty entry keeps the log without a gap.
             let entry = &mut log.to_mut().entries[at];
             (entry.r#type, entry.data) = (None, None);
         }
@@ -86,6 +87,7 @@ pub(crate) fn plan_takeover<'a, V: Vfs>(
     if database.is_before_3_6 {
         rewind_alarms(&mut database.imported.cluster.alarms, &log.entries[..later]);
     }
+    // The commit index in the WAL can be behind the database, in which case there is nothing to replay.
     let replayed = later..later.max(log.entries.partition_point(|it| it.index() <= commit));
     let entries = match log {
         Cow::Borrowed(log) => Cow::Borrowed(&log.entries[replayed]),

@@ -188,6 +188,7 @@ fn rename_into_place<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), Con
 /// Reverts a partial `rename_into_place` and removes all output.
 fn roll_back_restore<V: Vfs>(vfs: &V, paths: RestorePaths<'_>) -> Result<(), ConversionError> {
     for target in paths.targets().rev() {
+        // A staging directory is missing only if it has already been renamed to its target.
         if !exists(vfs, &staging_path(&target))? {
             rename(vfs, &target, &staging_path(&target))?;
         }

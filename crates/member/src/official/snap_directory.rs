@@ -116,6 +116,7 @@ pub(super) fn move_etcd_files_aside<V: Vfs>(
     let mut names = names.map_err(ConversionError::wrap_io_error(&directory, "list"))?;
     let guard = guard_name();
     names.retain(|name| *name != guard && name != "lost+found" && !name.starts_with(BACKUP_PREFIX));
+    // The marker has the name of the database, but it is our own file and holds no data to keep.
     if marker::has_marker(vfs, member)? {
         names.retain(|name| name != DATABASE);
     }

@@ -62,6 +62,8 @@ pub fn clean_up_interrupted_conversion<V: Vfs>(
 ) -> Result<(), ConversionError> {
     let (state, old) = (member.join(STATE), member.join(OLD_STATE));
     if exists(vfs, &old)? {
+        // A takeover was interrupted after it had moved the old state aside. If the new state is not in place yet, the
+        // old one has to come back.
         if exists(vfs, &state)? {
             remove_directory(vfs, &old)?;
         } else {
@@ -140,6 +142,10 @@ fn write_staged_checkpoint<V: Vfs>(
     planned: PlannedImport<'_, V::File>,
     local: LocalIdentity,
 ) -> Result<TakeoverReport, ConversionError> {
+    assert!(
+        planned.obstacles.is_empty(),
+        "a database must not be imported while its plan has an obstacle"
+    );
     let (database, entries) = (planned.database, &*planned.entries);
     let new = member.join(NEW_STATE);
     recreate_directory(vfs, &new)?;
@@ -178,6 +184,7 @@ fn switch_to_new_state<V: Vfs>(vfs: &V, member: &Path) -> Result<(), ConversionE
 /// Reverts a partial `switch_to_new_state` and frees its space, so that etcd can start again.
 fn roll_back_takeover<V: Vfs>(vfs: &V, member: &Path) -> Result<(), ConversionError> {
     let [state, new, old] = [STATE, NEW_STATE, OLD_STATE].map(|name| member.join(name));
+    // The staging directory is missing only if it has already been renamed to `state`.
     if !exists(vfs, &new)? {
         rename(vfs, &state, &new)?;
     }

@@ -108,6 +108,8 @@ fn checkpoint_committed_entries<V: Vfs>(
     replay.apply_entries(committed)?;
     for entry in later {
         let state = replay.state();
+        // An only voter is a quorum by itself. This is checked for each entry, because the previous one may have added
+        // a voter.
         if state.conf_state().voters != [state.local_identity().member.0] {
             break;
         }

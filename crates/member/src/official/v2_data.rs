@@ -56,6 +56,7 @@ pub(super) fn rebuild_v2_store(
     policy: V2DataPolicy,
 ) -> Result<Option<Arc<LegacyStore>>, ConversionError> {
     let version = database.cluster.version;
+    // Every applied entry is committed, even if the commit index in the WAL is still behind it.
     let committed = recovered.hard_state.commit().max(database.applied.0);
     let mut has_unapplied_writes = false;
     for entry in &recovered.entries {
@@ -82,6 +83,7 @@ pub(super) fn decode_snap_file(
     file: Bytes,
 ) -> Result<(Arc<LegacyStore>, Membership), SnapFileError> {
     let snapshot = snap::decode_snapshot(file)?;
+    // Snapshots from Kvorum 0.1 and older have no v2 store.
     if snapshot.data().is_empty() {
         return Ok(Default::default());
     }

@@ -217,6 +217,7 @@ impl RecoveryPlan<'_> {
     /// counts as older: a later leader may have committed its entries (figure 8 of the Raft paper).
     pub fn peers_with_other_entries(&self) -> impl Iterator<Item = &ClusterMember> {
         let is_kept = |last: LogPosition| {
+            // An entry before the start of this log cannot be compared any more, so it counts as kept.
             last.index < self.log.snapshot.index()
                 || term_at(self.log, LogIndex(last.index)) == Some(Term(last.term))
         };
@@ -361,6 +362,7 @@ impl fmt::Display for RecoveryPlan<'_> {
         )?;
         let silent = || self.peers_where(|answer| matches!(answer, PeerAnswer::Silent(_)));
         let unknown = self.peers_where(|answer| *answer == PeerAnswer::Unsupported);
+        // The kept log is shorter only if it was cut off at an uncommitted removal of this member.
         if LogPosition::end_of(self.log) != self.last {
             writeln!(
                 f,

@@ -168,6 +168,7 @@ impl Survivor {
         };
         let old_files = state.segment_files().len();
         let mut replay = OfflineState::new(state, scratch.clone());
+        // The log is applied in two parts, because the plan counts its quorum in the membership at the commit index.
         let (known, uncertain) = log.entries.split_at(committed);
         let replayed = replay.apply_entries(known).and_then(|_| {
             let membership = replay.state().cluster().membership.clone();
@@ -184,6 +185,7 @@ impl Survivor {
         }
         let committed_membership = replayed?;
 
+        // An uncommitted change may or may not have taken effect elsewhere, so the members of both lists are asked.
         let members = committed_membership
             .members()
             .chain(state.cluster().membership.members());
@@ -213,6 +215,7 @@ impl Survivor {
 
     /// Adds to [`peers`](Self::peers) the members that have joined without this one's knowledge.
     pub fn learn_members(&mut self, list: &PeerMemberList) {
+        // The members of another cluster or history are not this member's peers.
         if list.cluster != self.log.metadata.cluster
             || self.history.stamp.compare(list.history) == Relation::Different
         {
@@ -286,6 +289,8 @@ impl Survivor {
             files.save(&self.history).map_err(ConversionError::from)?;
             return Err(obstacle.into());
         }
+        // This is saved first, so that a start after a crash can still begin the new history if the recovery took
+        // place.
         self.history.is_forking = true;
         files.save(&self.history).map_err(ConversionError::from)?;
         let directory = files.state_directory();

@@ -69,6 +69,7 @@ impl<'a> RepairPlan<'a> {
     ) -> Result<Self, RepairError> {
         let directory = CheckpointDir::new(vfs.clone(), member.join(STATE));
         let manifest = match checkpoint::current_manifest(&directory, log) {
+            // The WAL cannot continue a checkpoint from before its snapshot record, so that one counts as lost.
             Ok(manifest) => manifest.filter(|it| it.index.0 >= log.snapshot.index()),
             Err(error) if is_repairable(&error) => None,
             Err(error) => return Err(error.into()),
@@ -151,6 +152,7 @@ pub(super) fn fits_committed_log(log: &RecoveredRaftState, index: LogIndex, term
     if index <= commit {
         term_at(log, index) == Some(term)
     } else {
+        // Uncommitted entries may still be replaced, so all that is certain is that terms never fall along a log.
         term_at(log, commit) <= Some(term)
     }
 }

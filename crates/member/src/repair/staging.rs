@@ -87,6 +87,7 @@ pub fn install_staged_state<V: Vfs>(
 ) -> Result<Option<LogIndex>, RepairError> {
     let (staged, state) = (member.join(STAGED_STATE), member.join(STATE));
     let manifest = match CheckpointDir::new(vfs.clone(), staged.clone()).load_manifest() {
+        // Only a readable manifest marks the state as complete, so a damaged one leads to its removal below.
         Err(CheckpointFileError::Manifest { .. }) => None,
         loaded => loaded?,
     };
@@ -106,6 +107,7 @@ pub fn install_staged_state<V: Vfs>(
         sync_directory(vfs, &state)?;
         let kept = member.join(unused_numbered_name(vfs, member, KEPT_STATE)?);
         rename(vfs, &state, &kept)?;
+        // The reserved disk space is of use only in the directory that the member will run with.
         if exists(vfs, &kept.join(RESERVE_NAME))? {
             rename(vfs, &kept.join(RESERVE_NAME), &staged.join(RESERVE_NAME))?;
         }

@@ -280,6 +280,7 @@ impl<V: Vfs> RestoreFiles<V> {
             aliases,
             agreement: Some(agreement),
         })?;
+        // A member with the default proposal has only set its data aside, and has restored nothing.
         if proposal != Proposal::default() {
             warn!(
                 "restored this member's data; remove --kvorum-restore once the cluster is healthy"

@@ -19,6 +19,7 @@ impl RestoreId {
     pub fn of<'a>(values: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut hash = Sha1::new();
         for value in values {
+            // Without the length, two lists of values that join to the same bytes would get the same ID.
             hash.update((value.len() as u64).to_be_bytes());
             hash.update(value);
         }

@@ -140,6 +140,7 @@ impl Restorer {
 
     /// Decides on the next step, `uptime` after the restorer was created.
     pub fn next_step(&mut self, answers: &RestoreAnswers, uptime: Duration) -> RestoreStep {
+        // A process that takes connections has not stopped, so it counts even if it gives no report.
         let answered = answers
             .iter()
             .filter(|(_, it)| it.as_ref().err().is_none_or(|it| it.is_listening));
@@ -148,6 +149,8 @@ impl Restorer {
         let running = || reports().filter(|it| it.restoring.is_none());
         let records = reports().map(|it| &it.record).chain([&self.record]);
         let agreements = records.flat_map(RestoreRecord::agreements);
+        // An agreement with this member's proposal comes before all else, because other founders may have set their
+        // data aside on the strength of it.
         if let Some(agreement) = agreements.filter(|it| self.is_part_of(it)).last() {
             return RestoreStep::Restore(agreement.clone());
         }
@@ -261,6 +264,7 @@ impl Restorer {
                     "{name} has another --initial-cluster or --initial-cluster-token; give all members the same"
                 ));
             }
+            // The source may have changed since this member proposed, so read it again before blaming the peer.
             if theirs.checksum != own.checksum && !self.is_proposal_current {
                 return Ok(RestoreStep::Propose);
             }
@@ -271,11 +275,13 @@ impl Restorer {
                     theirs.snapshot_revision, theirs.checksum, own.snapshot_revision, own.checksum
                 ));
             }
+            // `next_step` would have adopted that agreement if it had this member's present proposal.
             if pending.progress.is_some() {
                 return Err(format!(
                     "{name} has agreed with an earlier attempt of this member"
                 ));
             }
+            // The highest minimum satisfies every founder, and each of them arrives at the same number.
             agreement.revision = agreement.revision.max(theirs.revision_min);
             agreement.founders.insert(name.clone(), theirs.nonce);
         }

@@ -146,6 +146,7 @@ impl<V: Vfs> Start<V> {
         };
         let HistoryFiles { vfs, member, .. } = &self.files;
         let (directory, state) = (self.files.state_directory(), member.join(STATE));
+        // A checkpoint that was verified while the data was read need not be loaded a second time.
         let opened = match self.checkpoint.take() {
             Some(verified) => verified.open(&directory, log, local)?,
             None => checkpoint::open(&directory, log, local)?,

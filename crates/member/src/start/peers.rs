@@ -184,6 +184,7 @@ impl PeerAnswers {
             Some(known) if known.has_published() => {
                 Err(already_bootstrapped(known.id(), list, own))
             }
+            // The running cluster expects this peer URL under another ID than the one that the flags give.
             Some(known) if known.id() != own.id() && is_in_use(list) => {
                 Err(Refusal::AddedToExistingCluster(known.id()))
             }

@@ -119,6 +119,7 @@ impl<'a, V: Vfs> DataReader<'a, V> {
         if let Some(Ok(database)) = &self.database {
             contents.is_swapped = official::is_swapped_in(vfs, member, database, log)?;
         }
+        // After a swap, the saved history describes our old state, and not the data that has been put beside it.
         let history = match contents.is_swapped {
             true => HistoryRecord::new(log.metadata, HistoryStamp::Unnamed),
             false => official::read_history(self.files, log)?,

@@ -127,6 +127,7 @@ impl Trial {
                 record.revision = record.revision.min(revision - 1);
                 record.mismatch = Some(revision);
             }
+            // The voters may have lost the hash of this compaction for good, so it is given up.
             None if done.compaction.is_some() && done.attempts >= COMPACTION_ATTEMPTS_MAX => {}
             _ => {
                 let pause = (self.pause).saturating_mul(2u32.saturating_pow(done.attempts - 1));

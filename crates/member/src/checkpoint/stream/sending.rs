@@ -92,6 +92,7 @@ impl SnapshotStreamEncoder {
                 self.has_ended = end == ChunkKind::ManifestEnd;
                 end
             }
+            // The manifest is buffered whole, so its end kind is set while its earlier chunks are still being sent.
             Some(ChunkKind::ManifestEnd) => ChunkKind::Manifest,
             _ => ChunkKind::Segment,
         };
@@ -99,6 +100,10 @@ impl SnapshotStreamEncoder {
     }
 
     fn buffer_next_segment_chunk_or_manifest(&mut self) -> Result<SendStep, SegmentDamage> {
+        assert!(
+            self.pending.is_empty(),
+            "the next part of a snapshot must not replace bytes that have not been sent"
+        );
         if self.has_ended {
             return Ok(SendStep::End);
         }
