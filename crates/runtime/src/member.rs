@@ -197,6 +197,7 @@ impl MemberHandle {
     /// Records `count` successful range requests that were executed together, in `took`, and answered after
     /// `latency`. Each is charged an equal share of the execution time.
     pub fn record_range_batch(&self, count: u32, took: Duration, latency: Duration) {
+        // An empty batch has nothing to record.
         if let Some(share) = took.checked_div(count) {
             let times = &self.0.range_histograms;
             times.record_execution_duration(self.metrics(), true, share, count);

@@ -205,6 +205,8 @@ impl RunningMember {
             options.entry_sink,
         );
         let core_thread = kvorum_threads::spawn("core", move || {
+            // The receiver is dropped when this thread ends, even by a panic, which wakes
+            // `wait_until_stopped`.
             let _is_running = is_running;
             driver.run_core_thread_loop(thread, &commands)
         })?;

@@ -97,6 +97,7 @@ async fn ask_until_added(
         let listed = lists.iter().flat_map(|list| &list.members);
         let listed = listed.flat_map(|it| it.peer_urls.clone());
         urls.extend(listed.filter(|url| !own.peer_urls.contains(url)));
+        // The lists have named further peers. Ask those too before choosing a cluster.
         if urls.len() > known {
             continue;
         }

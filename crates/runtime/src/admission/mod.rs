@@ -78,6 +78,8 @@ impl Admission {
         };
         let votes = record.stage == AdmissionStage::Entered { votes: true };
         let mut log = WaitLog::new(WAITING);
+        // Every applicant is added as a learner, so one that is meant to vote must ask for its
+        // promotion.
         while votes && member.is_learner() {
             match request_promotion(member).await {
                 JoinAnswer::Wait(reason) | JoinAnswer::Refused(reason) => log.report(reason),

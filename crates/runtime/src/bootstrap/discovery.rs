@@ -101,6 +101,8 @@ pub(super) async fn discover_via_srv(config: &Config) -> Result<String, MemberSt
                 );
                 continue;
             };
+            // SRV records carry no member names. This member recognizes its own record by the
+            // address, and numbers the others.
             let name = match own.get(&address) {
                 Some(url) if url.scheme().name() != scheme => {
                     failures.push(format!(
@@ -263,6 +265,8 @@ impl DiscoveryRegistry {
             .kvs
             .iter()
             .position(|pair| pair.key == self.own_key.as_bytes());
+        // A member that is among the first `size` belongs to the cluster however many have
+        // registered after it, so its own key must not count against it.
         if response.kvs.len() >= size && own_index.is_none_or(|own_index| own_index >= size) {
             return Err(DiscoveryError::Full);
         }
@@ -286,6 +290,8 @@ impl DiscoveryRegistry {
 
     async fn wait_for_all_members(&self) -> Result<String, DiscoveryError> {
         let mut registered = self.read_registered_members().await?;
+        // The watch starts right after the revision of that read, so it misses no registration that
+        // has happened in between.
         let watch = self.client.watch(&self.members_prefix).prefix();
         let mut watcher = watch.from_revision(registered.revision + 1).await?;
         while registered.members.len() < registered.size {

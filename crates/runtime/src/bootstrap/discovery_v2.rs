@@ -100,6 +100,8 @@ impl V2DiscoveryClient {
     fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
         let (mut server, mut target) = split_origin_and_path("--discovery", url)?;
         if !proxy.is_empty() {
+            // The proxy gets the whole request with an absolute URL. No tunnel is opened through
+            // it, so TLS could not reach the service.
             if server.starts_with("https:") {
                 return Err(DiscoveryError::V2(
                     "--discovery-proxy works only with an http URL in --discovery".to_owned(),
@@ -160,6 +162,8 @@ impl V2DiscoveryClient {
         loop {
             let error = match self.request_once(method, suffix, form).await {
                 Ok(response) => match response.status {
+                    // A missing key (404) and a key that already exists (412) are answers that the
+                    // callers handle. Without a JSON object, they do not come from a v2 API.
                     200 | 201 | 404 | 412 if response.json.is_object() => return Ok(response),
                     status @ (429 | 500..) => format!("HTTP status {status}"),
                     status => {

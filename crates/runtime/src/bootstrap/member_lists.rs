@@ -100,6 +100,8 @@ pub async fn ask_peers(
         if is_waiting && failure == Some(ErrorKind::TimedOut) {
             pending.push(ask(url));
         }
+        // The peer runs but has not started its member. Only a second request tells whether it has
+        // stopped for a restore.
         if failure == Some(ErrorKind::ResourceBusy) && restore::is_restoring(dialer, url).await {
             answers.restoring = Some(url.to_owned());
         }
@@ -109,6 +111,8 @@ pub async fn ask_peers(
             answers.lists.push(list);
         }
         if answers.are_enough(&config.name, is_existing) {
+            // Only the first conclusive answer starts the grace period. Later ones do not extend
+            // it.
             deadline = deadline.min(Instant::now() + GRACE_PERIOD);
         }
     }

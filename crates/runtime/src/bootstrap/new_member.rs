@@ -21,6 +21,8 @@ pub(super) async fn with_discovered_members(config: &Config) -> Result<Config, M
     } else if config.discovery.is_enabled() {
         let is_v2 = config.discovery.endpoints.is_empty();
         let DiscoveryConfig { url, token, .. } = &config.discovery;
+        // Member IDs are derived from the token. All founders share the discovery URL or token, so
+        // they derive the same IDs from it.
         config.initial_cluster_token = if is_v2 { url } else { token }.clone();
         let urls = &config.initial_advertise_peer_urls;
         let own = new_founding_member(&config.name, urls, &config.initial_cluster_token).id();
@@ -89,6 +91,7 @@ pub async fn check_version_compatibility(
             break;
         }
     }
+    // If this member is the only one in the list, there was nobody to ask.
     if any_responded || running.len() == 1 {
         Ok(())
     } else {

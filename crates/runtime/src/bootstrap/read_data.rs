@@ -38,6 +38,8 @@ fn open_wal_waiting_for_lock(
     loop {
         let bytes_max = copied_bytes_max(config, files);
         match wal::open_copying(&files.vfs, &files.wal, wal_options(config), bytes_max) {
+            // The lock may be held forever, so the wait ends once another thread of the member has
+            // failed.
             Err(WalError::Locked { file }) if !kvorum_threads::has_failed() => wait.pause(|| {
                 warn!(
                     file = %file.display(),

@@ -127,6 +127,8 @@ async fn ask_peers(survivor: &mut Survivor, dialer: &Dialer) -> BTreeMap<MemberI
         let unasked = peers.filter(|it| !answers.contains_key(&it.id()));
         let requests = unasked.map(async |peer| {
             let answer = position::fetch_position(dialer, &peer.peer_urls).await;
+            // A peer that could not be reached is not asked for its member list, which would only
+            // cost another timeout.
             let urls = match answer {
                 PeerAnswer::Silent(_) | PeerAnswer::TlsFailure(_) => BTreeSet::new(),
                 _ => peer.peer_urls.iter().cloned().collect(),

@@ -100,6 +100,8 @@ fn receive_from(
             info!(url, "received a peer's state");
             Ok(Ok(()))
         }
+        // A full or failing local disk ends the repair, because another peer would not help. Any
+        // other error only rules out this peer.
         Err(error) if is_out_of_space(&error) => Err(RepairError::NoSpace(offer.bytes)),
         Err(
             error @ (RepairError::Disk(_)

@@ -80,6 +80,7 @@ fn configured_member(config: &Config) -> ConfiguredMember {
 }
 
 pub(super) fn wal_options(config: &Config) -> wal::WalOptions {
+    // `--max-wals=0` means that there is no limit.
     let max_wals = match config.max_wals {
         0 => usize::MAX,
         files => usize::try_from(files).unwrap_or(usize::MAX),

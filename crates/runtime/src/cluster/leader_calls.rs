@@ -38,6 +38,8 @@ pub(super) async fn call_leader_within<T>(
     let result = tokio::select! {
         biased;
         result = member.peer_links()?.request(leader, &request, time_limit, parse) => result?,
+        // ID 0 only means that this member knows of no leader. The one that was called may still
+        // answer.
         _ = member.wait_for_leader(|it| it != leader && it != MemberId(0)) => return None,
     };
     let failures = member.forwarding_failures();

@@ -126,10 +126,14 @@ fn next_cluster_version(
     lowest: Option<Version>,
 ) -> Option<Version> {
     let Some(current) = current else {
+        // A new cluster gets a version even while a member is unreachable. The minimum suits any
+        // member, and is raised once all have answered.
         return lowest.or(MIN_CLUSTER_VERSION.parse().ok());
     };
     let lowest = lowest?;
     match target {
+        // The cluster version falls only through a downgrade, and not because an older server has
+        // appeared.
         None => (current < lowest).then_some(lowest),
         Some(target) if target == current => None,
         Some(_) if current.previous_minor() == target && lowest.previous_minor() == target => {

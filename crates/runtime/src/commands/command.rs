@@ -106,6 +106,8 @@ impl CoreCommand {
             }
             Self::Read(waiter) | Self::HealthProbe(waiter) => waiter(Err(RequestError::Stopped)),
             Self::Lease { waiter, .. } => waiter.deliver_result(Err(RequestError::Stopped)),
+            // Nothing has to be sent for these. Dropping a callback closes any channel on which its
+            // caller waits.
             Self::Inspect(_)
             | Self::Message { .. }
             | Self::Input(_)

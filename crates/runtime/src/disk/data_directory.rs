@@ -238,6 +238,8 @@ impl DataDirectory {
 /// Creates the directory if it is missing, warns of a wrong mode, and checks that it is writable.
 fn ensure_writable_directory(vfs: &OsVfs, directory: &Path) -> Result<(), DirectoryError> {
     match vfs.create_directory(directory, DIRECTORY_MODE) {
+        // Whatever the error was, it does not matter if the directory is there. The probe below
+        // shows whether it is usable.
         Err(_) if matches!(vfs.exists(directory), Ok(true)) => {}
         created => created.map_err(io_error("create", directory))?,
     }

@@ -130,6 +130,8 @@ impl DefectRecorder {
                 "cannot repair the divergence"
             );
         });
+        // The divergence is recorded even if repairs are disabled, because the record also keeps
+        // the next start from serving the data.
         recorded.is_ok() && self.is_repair_enabled
     }
 }

@@ -50,6 +50,8 @@ impl Scrubber {
         let metrics = Arc::clone(self.member.shared_metrics());
         kvorum_threads::sleep(self.interval);
         while !kvorum_threads::is_stopping() {
+            // WAL writes that compete with this read must not raise the baseline against which the
+            // throttle measures them.
             let io_guard = self.latency.begin_background_io();
             let step = scrub.step(&self.member.keys_view(), STEP_BYTES);
             drop(io_guard);

@@ -60,6 +60,8 @@ fn serve_reads<V: Vfs>(
             let batch = reader.read(&request).map_err(|it| format_error_chain(&it));
             let entries = batch.as_ref().map_or(0, |it| it.entries.len()) as u64;
             metrics.wal_entries_read.add(entries);
+            // The follower that got the fewest entries limits the pause, because each one must gain
+            // on the clients.
             fewest = fewest.min(entries);
             let result = Box::new(LogReadResult { ticket, batch });
             results.execute_or_send(CoreCommand::Input(CoreInput::LogRead(result)));

@@ -70,6 +70,8 @@ impl MemberHandle {
         let started = Instant::now();
         let (sender, receiver) = oneshot::channel();
         let spawned = kvorum_threads::spawn("hash", move || {
+            // The thread holds the permit, so a hash whose caller has given up still counts against
+            // the limit.
             let _ = sender.send(keys.hash_kv(revision).map_err(RequestError::from));
             drop(permit);
         });
@@ -109,6 +111,8 @@ impl MemberHandle {
         let is_learner = self.is_learner();
         MemberCondition {
             is_removed: self.is_removed(),
+            // A learner cannot refuse its promotion, so a mismatch from its trial counts as a
+            // divergence once it votes.
             has_diverged: self.has_diverged() || (self.trial_mismatch().is_some() && !is_learner),
             is_joining: self.0.is_joining.load(Ordering::Relaxed),
             learner: is_learner.then(|| self.replica_state()),

@@ -50,6 +50,8 @@ pub(crate) fn file_bytes(directory: &Path) -> u64 {
         Some(if file.is_dir() {
             file_bytes(&entry.path())
         } else {
+            // `stat` counts allocated space in units of 512 bytes, whatever the block size of the
+            // file system is.
             512 * file.blocks()
         })
     });
@@ -68,6 +70,8 @@ fn lowest_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     ));
     for line in read(Path::new("/proc/self/cgroup"))?.lines() {
         let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            // The line of cgroup v2 names no controller. In cgroup v1, each hierarchy has a line
+            // that names its own.
             [_, "", group] => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..], group),
             [_, "memory", group] => (
                 "/sys/fs/cgroup/memory",

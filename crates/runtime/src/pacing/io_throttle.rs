@@ -35,6 +35,8 @@ impl WalLatencyStats {
     fn record_write(&mut self, took: Duration) {
         self.sample_count += 1;
         self.recent = moving_average(self.recent, took, RECENT_WINDOW);
+        // If the baseline followed writes that background I/O has slowed, the slowdown would come
+        // to look normal.
         if self.active_background_tasks == 0 {
             self.baseline = moving_average(self.baseline, took, BASELINE_WINDOW);
         }
@@ -42,11 +44,14 @@ impl WalLatencyStats {
 
     fn exceeds_baseline(&self) -> bool {
         let bound = self.baseline * (100 + SLOWED_PERCENT) / 100 + DELAY_TOLERANCE;
+        // There is no baseline until a write has run without background I/O.
         self.baseline > Duration::ZERO && self.recent > bound
     }
 }
 
 fn moving_average(average: Duration, sample: Duration, window: u32) -> Duration {
+    // The first sample is taken as it is, because an average that rose from zero would be too low
+    // for a long time.
     if average == Duration::ZERO {
         return sample;
     }
@@ -128,6 +133,7 @@ impl IoThrottle {
     /// step.
     pub(crate) fn adjust_rate(&mut self) {
         let stats = *self.latency.0.lock();
+        // Without a new write, the recent average is stale and no client is being delayed.
         let is_slowed = stats.sample_count != self.last_sample_count && stats.exceeds_baseline();
         self.last_sample_count = stats.sample_count;
         let step = self.bytes_per_second_max / RATE_STEPS;

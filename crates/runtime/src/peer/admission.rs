@@ -75,6 +75,8 @@ pub(crate) async fn ask_leader(
         }
     }
     match leader_urls {
+        // A follower's answer is a reason to ask again, unless the leader that it names has turned
+        // out to lack the route.
         Some(urls) if !urls.iter().any(|url| without_route.contains(url)) => {
             JoinAnswer::NotLeader(urls)
         }

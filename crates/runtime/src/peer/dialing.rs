@@ -50,6 +50,8 @@ impl PeerUrlPicker {
 
     pub(super) fn set_urls(&self, urls: Vec<String>) {
         let mut state = self.0.lock();
+        // An unchanged list keeps its position, so that the link does not return to a URL that has
+        // failed.
         if state.list != urls {
             *state = UrlPickerState {
                 list: urls,

@@ -52,6 +52,7 @@ pub(crate) async fn fetch_hash_kv(
         );
     for url in urls {
         failure = match request.send(dialer, url, timeout).await {
+            // The peer itself has answered, so its other URLs would give the same result.
             Ok(response) if response.body.starts_with(FUTURE_REVISION.as_bytes()) => {
                 return Err(HashError::Behind);
             }

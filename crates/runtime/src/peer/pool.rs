@@ -145,11 +145,16 @@ impl UrlPool {
         }
         let needs_dial = state.dials < state.waiting.len();
         state.dials += usize::from(needs_dial);
+        assert!(
+            state.dials >= state.waiting.len(),
+            "each waiting request must have a dial"
+        );
         needs_dial
     }
 
     fn on_dialed(&self, dialed: io::Result<HttpConnection>) {
         let mut state = self.state.lock();
+        assert!(state.dials > 0, "a dial must be counted before it ends");
         state.dials -= 1;
         state.waiting.retain(|it| !it.is_closed());
         match dialed {
@@ -172,16 +177,21 @@ impl UrlPool {
 impl UrlState {
     /// Gives a connection to the request that has waited longest, or keeps it.
     fn offer(&mut self, mut offer: Offer) {
+        // A new connection is handed over even if it has already closed. Its dial has ended, so the
+        // request would otherwise wait for nothing.
         if !offer.is_open() && offer.is_reused {
             return;
         }
         while let Some(request) = self.waiting.pop_front() {
             match request.send(Ok(offer)) {
+                // That request has given up, so the next one gets the connection.
                 Err(Ok(returned)) => offer = returned,
                 _ => return,
             }
         }
         if self.idle.len() < CONNECTIONS_MAX {
+            // The peer may close even a new connection while it is idle, so a request that fails on
+            // it must be repeated.
             offer.is_reused = true;
             self.idle.push(offer);
         }

@@ -18,6 +18,8 @@ pub(crate) async fn fetch_position(dialer: &Dialer, urls: &[String]) -> PeerAnsw
     for url in urls {
         dialer.look_up(url).await;
         let error = match PeerRequest::get(PATH).send(dialer, url, TIMEOUT).await {
+            // A 404 comes from a peer that lacks the route. It runs, so it must not be taken for
+            // lost.
             Ok(response) if matches!(response.status, 200 | 404) => {
                 return serde_json::from_slice(&response.body)
                     .map_or(PeerAnswer::Unsupported, PeerAnswer::Position);

@@ -65,6 +65,8 @@ pub(super) fn linked_peers(body: &[u8]) -> Vec<MemberId> {
 fn clock_drift(body: &[u8], start: SystemTime, end: SystemTime) -> Option<Duration> {
     let fields: serde_json::Value = serde_json::from_slice(body).ok()?;
     let theirs = SystemTime::from(DateTime::parse_from_rfc3339(fields["Now"].as_str()?).ok()?);
+    // At most one of the two differences is positive. If neither is, the peer's time lies within
+    // the probe and shows no drift.
     let drift = start.duration_since(theirs).or(theirs.duration_since(end));
     Some(drift.unwrap_or_default())
 }

@@ -132,6 +132,8 @@ impl PeerRequest {
         pooled: &mut PooledConnection,
         stamp: HistoryStamp,
     ) -> io::Result<IncomingResponse> {
+        // The response to `/members` names the peer's cluster. A connection stays with one process,
+        // so it is checked only once.
         if self.cluster.is_some() && !pooled.is_vetted {
             let head = pooled.connection.send(Self::get("/members").to_outgoing());
             let response = PeerResponse::read(head.await?, Instant::now()).await?;
@@ -144,6 +146,8 @@ impl PeerRequest {
             }
         }
         let mut request = self.to_outgoing();
+        // The caller's headers may already have a stamp. The current one replaces it, so the header
+        // is never sent twice.
         request.headers.retain(|(name, _)| *name != history::HEADER);
         if stamp != HistoryStamp::Unsupported {
             request.headers.push(history::header(stamp));

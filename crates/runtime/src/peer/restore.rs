@@ -71,6 +71,7 @@ async fn fetch_report(dialer: &Dialer, url: &str) -> io::Result<RestoreReport> {
     let response = PeerRequest::get(PATH).send(dialer, url, TIMEOUT).await?;
     match response.status {
         200 => Ok(serde_json::from_slice(&response.body)?),
+        // The peer lacks the route, so it runs but takes no part in a restore.
         404 => Ok(RestoreReport::default()),
         _ => Err(response.unexpected_status_error()),
     }

@@ -118,6 +118,8 @@ pub(crate) async fn fetch_committed_entry(
     };
     let mut response = get(ENTRY_PATH).await?;
     let is_refused = response.status == 403;
+    // The peer shows whole entries only to callers that it trusts. Anyone may ask for the ID, which
+    // also tells two histories apart.
     if is_refused {
         response = get(ENTRY_ID_PATH).await?;
     }
@@ -185,6 +187,7 @@ pub(crate) fn parse_promotion(
     match response.status {
         200 => Ok(Ok(serde_json::from_slice(&response.body)?)),
         404 => Ok(Err(RequestError::MemberNotFound)),
+        // Both refusals have status 412, so only the text tells them apart.
         412 if response.text().contains("in sync with leader") => {
             Ok(Err(RequestError::LearnerNotReady))
         }

@@ -146,6 +146,7 @@ fn encode_state(
     mut throttle: SnapshotThrottle,
     chunks: &mpsc::Sender<Bytes>,
 ) -> io::Result<()> {
+    // This thread belongs to no runtime, and a send with a timeout needs a timer.
     let timer = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()?;

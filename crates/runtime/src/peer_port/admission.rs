@@ -85,6 +85,8 @@ impl JoinHandler {
         join: &JoinRequest,
     ) -> Result<JoinAnswer, RequestError> {
         let mut callback_error = None;
+        // The call back can take seconds, so it is made before the lock is taken. A member that
+        // asks for its promotion already runs, and no longer answers as an applicant.
         if self.policy.is_enabled && join.step != JoinStep::Promote {
             callback_error = call_back(&member.dialer(), &join.member).await.err();
         }

@@ -23,6 +23,7 @@ pub(super) async fn handle_hash_kv_request(
     let parsed = parsed.and_then(|parsed| parsed.get("revision").map_or(Some(0), Value::as_i64));
     let revision =
         parsed.ok_or_else(|| http_responses::error(400, "error unmarshalling request"))?;
+    // This refusal keeps the leader from promoting a read replica by itself.
     if revision == hashes::PROMOTION_PROBE && member.settings().serves_as_learner {
         return Err(http_responses::error(404, "this is a read replica"));
     }

@@ -50,6 +50,8 @@ pub(super) async fn handle_keep_alive(
     let id = LeaseId(decoded.id);
     let make_input = |token, id| CoreInput::KeepAlive { token, id };
     match member.send_lease_request_and_wait(id, make_input).await {
+        // A TTL of 0 means that the lease does not exist. On this route, that is reported as a 404
+        // with etcd's text.
         Ok(lease::LeaseOutput::KeptAlive { ttl_seconds: 0, .. }) => {
             Err(http_responses::error(404, LEASE_NOT_FOUND))
         }
@@ -76,6 +78,7 @@ pub(super) async fn handle_keep_alive_batch(
     let Some(ttls) = renew_as_leader(member, &ids).await else {
         return Err(http_responses::error(400, "not a primary lessor"));
     };
+    // `None` sorts below any `Some`, so neither undecided nor missing leases are counted.
     let renewed = ttls.iter().filter(|ttl| **ttl > Some(0)).count();
     member.metrics().lease_renewed.add(renewed as u64);
     Ok(protobuf_response(&KeepAliveBatchResponse::new(&ttls)))

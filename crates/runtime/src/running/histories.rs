@@ -81,10 +81,13 @@ async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> His
                 return inconclusive;
             }
             Ok(_) => return inconclusive,
+            // Only a failed request is worth repeating at the peer's next URL.
             Err(_) => continue,
         };
         let index = LogIndex(theirs.id.index);
         let ours = latest_committed_entry_up_to(&member, index).await;
+        // The peer may have answered with an earlier entry. Only entries at the same index can be
+        // compared, and this member may no longer hold that one.
         let Some(ours) = ours.filter(|ours| ours.index() == index.0) else {
             return inconclusive;
         };
@@ -103,6 +106,7 @@ async fn compare_log_with_peer(member: MemberHandle, peer: ClusterMember) -> His
 fn compare_entries(ours: &Entry, peer: MemberId, theirs: &PeerEntry) -> HistoryCheck {
     let has_same_request = match &theirs.data {
         Some(data) => ours.data() == data,
+        // The peer has refused to show the entry's data, so the request ID stands in for it.
         None => EntryId::of(ours).request == theirs.id.request,
     };
     HistoryCheck::of_entry(ours, peer, theirs.id.term, has_same_request)

@@ -48,6 +48,7 @@ impl ElectionHistory {
             return;
         }
         self.vote = None;
+        // A term has only one leader, so finding it again in the same term is not a change.
         if self
             .leader_term
             .replace(term)
@@ -68,6 +69,7 @@ impl ElectionHistory {
 /// The candidate that an outgoing Raft message votes for.
 pub(crate) fn candidate_voted_for(message: &Message) -> Option<MemberId> {
     match message.r#type() {
+        // A member that asks for votes votes for itself.
         MessageType::MsgVote | MessageType::MsgPreVote => Some(MemberId(message.from())),
         MessageType::MsgVoteResp | MessageType::MsgPreVoteResp if !message.reject() => {
             Some(MemberId(message.to()))

@@ -22,6 +22,10 @@ impl LagTimer {
             None => self.acknowledged < last,
         };
         if is_due {
+            assert!(
+                self.acknowledged < last,
+                "a mark must be above the acknowledged index"
+            );
             self.marks.push_back((last, now));
         }
     }

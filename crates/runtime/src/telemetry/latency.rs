@@ -52,6 +52,7 @@ impl LatencySummary {
     #[must_use]
     pub fn merge(self, later: Self) -> Self {
         match (self.count, later.count) {
+            // An empty summary has a minimum of zero, which must not enter the result.
             (0, _) => later,
             (_, 0) => self,
             _ => Self {
@@ -78,6 +79,7 @@ impl LatencySummary {
         let mean = self.mean()?;
         Some(
             (self.sum_of_squares / self.count as f64 - mean * mean)
+                // Rounding can make the variance slightly negative, and its root would be NaN.
                 .max(0.0)
                 .sqrt(),
         )
@@ -205,6 +207,8 @@ impl LeaderLatency {
         match message.r#type() {
             MessageType::MsgAppResp if !message.reject() => {
                 follower.lag.on_acknowledged(LogIndex(message.index()));
+                // One response can acknowledge several appends, so any index from the awaited one
+                // on ends the round trip.
                 let covers = |index| index <= message.index();
                 follower.append.record_sample_if_response_matches(
                     covers,
@@ -267,6 +271,8 @@ impl LeaderLatencyState {
 
 impl RoundTripTimer {
     fn start(&mut self, awaited: u64, now: Instant) {
+        // A running sample is kept. Restarting it with each message would hide a follower that has
+        // stopped answering.
         self.in_flight.get_or_insert((awaited, now));
     }
 

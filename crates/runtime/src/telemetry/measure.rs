@@ -65,6 +65,7 @@ pub(crate) fn update_segment_and_checkpoint_gauges(
     let counts = core.applied_state().segment_counts();
     metrics.segments.set(counts.segments as f64);
     metrics.segment_bytes.set(counts.stored_bytes as f64);
+    // Without segments no space is wasted, and the division would give NaN.
     let live = match counts.stored_bytes {
         0 => 1.0,
         stored => counts.live_bytes as f64 / stored as f64,
@@ -309,6 +310,7 @@ pub(crate) fn update_version_auth_alarm_and_peer_gauges(
     local: MemberId,
     cluster: &ClusterState,
 ) {
+    // The version is a label, so the series of the previous version would otherwise stay at 1.
     metrics.cluster_version.clear();
     if let Some(version) = cluster.version {
         metrics
@@ -337,6 +339,7 @@ fn update_known_peer_gauges(metrics: &Metrics, local: MemberId, roster: &Members
 }
 
 fn update_alarm_gauges(metrics: &Metrics, alarms: &Alarms) {
+    // The series of a disarmed alarm would otherwise stay at 1.
     metrics.alarms.clear();
     for alarm in alarms.list(AlarmType::None as i32) {
         let kind = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());

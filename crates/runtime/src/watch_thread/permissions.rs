@@ -20,6 +20,7 @@ impl WatchThread {
         user: Result<CallUser, RequestError>,
     ) -> Result<(), String> {
         let user = user.map_err(cancel_reason)?;
+        // No key is empty, so an empty start stands for the lowest key, which is the zero byte.
         let key = match &request.key[..] {
             [] => &[0],
             key => key,
@@ -43,6 +44,8 @@ impl WatchThread {
     ) {
         for (id, stream) in &self.streams {
             let access = permissions.permission_checker(stream.user.principal());
+            // The root role may read every key, as may anyone while authentication is disabled.
+            // Such a stream has no watcher to cancel.
             if access.check_root().is_err() {
                 self.hub.cancel_unauthorized_watchers(*id, |keys| {
                     let verdict = access.check_read(&keys.start, keys.range_end());

@@ -116,6 +116,10 @@ impl PageBuilder {
         kind: PageKind,
         overflow: u32,
     ) -> Vec<u8> {
+        assert!(
+            u16::try_from(self.elements.len()).is_ok(),
+            "a bbolt page's element count must fit in its header"
+        );
         let table_bytes = self.elements.len() * ELEMENT_BYTES;
         let mut page = Vec::with_capacity(HEADER_BYTES + table_bytes);
         let header = PageHeader {
@@ -211,6 +215,8 @@ impl TreeLevel {
         value: BytesOrLength<'_>,
     ) -> Option<PageBuilder> {
         let mut full = None;
+        // With this element, the deferred one has the partner that it needs to start a page, so the
+        // current page is complete.
         if !self.deferred.elements.is_empty() {
             full = Some(std::mem::take(&mut self.page));
             std::mem::swap(&mut self.page, &mut self.deferred);
@@ -227,6 +233,8 @@ impl TreeLevel {
     /// Returns the tree level's last bbolt page, preceded by another if the deferred element could not be
     /// added to it.
     fn into_last_pages(mut self) -> (Option<PageBuilder>, PageBuilder) {
+        // The deferred element normally joins the last page, so that it is not alone. It gets its
+        // own only if its offset would not fit in 32 bits.
         if self.page.unpadded_len() > ELEMENT_START_MAX && !self.deferred.elements.is_empty() {
             return (Some(self.page), self.deferred);
         }
@@ -282,6 +290,8 @@ impl TreeBuilder {
         let mut height = 0;
         while let Some(level) = self.levels.get_mut(height) {
             let (before, last) = std::mem::take(level).into_last_pages();
+            // A single page on the top level is the root. The caller writes it, because a small
+            // bucket's root is stored inline.
             if before.is_none() && self.levels.len() == height + 1 {
                 return Ok((page_kind_at_height(height), last));
             }
@@ -290,6 +300,7 @@ impl TreeBuilder {
             }
             height += 1;
         }
+        // Only a tree without elements gets here. Its root is an empty leaf.
         Ok((PageKind::Leaf, PageBuilder::default()))
     }
 }

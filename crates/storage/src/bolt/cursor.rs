@@ -39,6 +39,7 @@ impl<'r, S: ReadAt> TreeCursor<'r, S> {
         root: PageId,
     ) -> Result<Self, BoltReadError> {
         let page = reader.read_page(parent, root, |_| false)?;
+        // An empty leaf is the valid root of an empty tree, but a branch always has children.
         if page.kind() == PageKind::Branch && page.element_count() == 0 {
             return Err(reader.damaged_page_error(root, PageDamage::Count(0)));
         }

@@ -180,6 +180,7 @@ impl ValidatedPage {
     }
 
     fn element_offsets(&self, index: usize) -> ElementOffsets {
+        assert!(index < self.count, "a bbolt page element must be in bounds");
         self.try_element_offsets(index)
             .expect("bbolt page elements must be valid, as parse checked them")
     }

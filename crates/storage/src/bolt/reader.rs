@@ -95,10 +95,14 @@ impl<S: ReadAt> BoltReader<S> {
     pub fn open(source: S) -> Result<Self, BoltReadError> {
         let file_bytes = source.length().map_err(disk_error(0, 0))?;
         let first = read_meta(&source, 0)?;
+        // The second meta page starts one page into the file. If the first is invalid, the page
+        // size is unknown and must be searched for.
         let second = match first {
             Ok(meta) => read_second_meta(&source, meta.page_bytes)?,
             Err(_) => probe_page_sizes_for_second_meta(&source, file_bytes)?,
         };
+        // bbolt writes the two meta pages in turn, so the valid one with the higher transaction ID
+        // describes the last commit.
         let (meta, meta_page) = match (first, second) {
             (Ok(first), Ok(second)) if second.transaction > first.transaction => {
                 (second, PageId(1))
@@ -108,6 +112,7 @@ impl<S: ReadAt> BoltReader<S> {
             (Err(first), Err(second)) => return Err(BoltReadError::NoMeta { first, second }),
         };
         let needed_bytes = meta.pages.saturating_mul(u64::from(meta.page_bytes));
+        // This check also bounds all later page offsets and allocations by the size of the file.
         if needed_bytes > file_bytes {
             return Err(BoltReadError::Truncated {
                 file_bytes,
@@ -263,6 +268,8 @@ impl<S: ReadAt> BoltReader<S> {
             .ok_or_else(unreadable)?;
         // The root page ID is followed by a sequence number that etcd does not use.
         let [a, b, c, d, e, f, g, h, ..] = *header;
+        // Page 0 is a meta page and cannot be a root, so that ID marks a bucket whose page follows
+        // inline.
         let root = match u64::from_le_bytes([a, b, c, d, e, f, g, h]) {
             0 if inline.len() > self.meta.page_bytes as usize => return Err(unreadable()),
             0 => BucketRoot::Inline(inline.to_vec()),

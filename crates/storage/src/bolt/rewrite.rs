@@ -124,6 +124,7 @@ fn visit_patched_bucket<S: ReadAt>(
         let mut progress = Progress::bytes("Writing the database", 0);
         while let Some((key, value)) = pairs.next()? {
             progress.add(value.len());
+            // The writer needs ascending keys, so new keys that sort before this one go first.
             while let Some((changed, value)) = changed.next_if(|(at, _)| at.as_slice() < key) {
                 put(changed, value.as_deref())?;
             }
@@ -133,6 +134,7 @@ fn visit_patched_bucket<S: ReadAt>(
             }
         }
     }
+    // The remaining changes sort after all old keys, or their bucket is new or cleared.
     for (key, value) in changed {
         put(key, value.as_deref())?;
     }

@@ -123,6 +123,7 @@ impl<W: Write> PageSink for WritingPageSink<W> {
         block: &PageBuilder,
     ) -> Result<(), BoltWriteError> {
         let pages = block.page_count();
+        // The file's length may already have been announced, so nothing is written past it.
         if id.0 + pages > self.pages {
             return Err(BoltWriteError::Layout);
         }
@@ -181,6 +182,7 @@ impl<W: Write> BoltWriter<W> {
     ///
     /// Any [`BoltWriteError`].
     pub fn add_pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), BoltWriteError> {
+        // An empty key is left to the builder, which reports its length instead of a wrong order.
         if key <= self.last_key.as_slice() && !key.is_empty() {
             return Err(BoltWriteError::Order);
         }

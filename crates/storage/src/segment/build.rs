@@ -87,6 +87,8 @@ impl SegmentBuilder {
                 footer.push(key_of_row(*row), &self.keys[*row].2);
             }
         }
+        // The keys are freed before the parts are copied into one buffer, which lowers the peak
+        // memory.
         drop((self.keys, self.key_bytes));
         [frames, revisions, footer.finish()].concat().into()
     }

@@ -36,6 +36,7 @@ impl SegmentFrames {
     ///
     /// If revisions do not ascend, `encoded` does not start with the key, or the segment reaches 4 GiB.
     pub fn push(&mut self, entry: &SegmentEntry<'_>) {
+        // Protobuf omits an empty field. Any other key follows a one-byte tag and its length.
         let key_start = match entry.key.len() {
             0 => 0,
             length => 1 + encoded_len_varint(length as u64),

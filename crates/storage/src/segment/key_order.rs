@@ -28,6 +28,8 @@ pub(super) fn sort_by_key_bytes<'a>(
         run.sort_by_key(|(number, _)| *number);
         for tied in run.chunk_by(|a, b| a.0 == b.0) {
             let has_more_bytes = usize::from(tied[0].0 as u8) > STEP_BYTES;
+            // Tied rows without further bytes have equal keys, and the stable sort has kept their
+            // order.
             if tied.len() > 1 && has_more_bytes {
                 unsorted.push((start..start + tied.len(), shared + STEP_BYTES));
             }
@@ -39,6 +41,8 @@ pub(super) fn sort_by_key_bytes<'a>(
 
 fn sort_number(tail: &[u8]) -> u64 {
     let mut bytes: [u8; 8] = std::array::from_fn(|at| *tail.get(at).unwrap_or(&0));
+    // The length sorts a key before a longer one that continues with zero bytes, which the padding
+    // alone would make equal.
     bytes[STEP_BYTES] = tail.len().min(STEP_BYTES + 1) as u8;
     u64::from_be_bytes(bytes)
 }

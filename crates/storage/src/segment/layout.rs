@@ -56,6 +56,7 @@ pub(super) fn put_frame(
 ) {
     out.reserve(CHECKSUM_BYTES + encoded_len_varint(frees_bytes) + encoded.len());
     let at = out.len();
+    // The checksum precedes the content that it covers, so it is filled in afterwards.
     out.put_u32_le(0);
     encode_varint(frees_bytes, out);
     out.put_slice(encoded);
@@ -118,6 +119,11 @@ impl RevisionTableWriter {
 
     /// Returns the encoded revision table, followed by the running totals of freed bytes.
     pub(super) fn finish(mut self) -> Vec<u8> {
+        assert_eq!(
+            self.sums.len() / SUM_BYTES + 1,
+            freed_bytes_table_len(self.count),
+            "each block of rows must have one running total"
+        );
         self.rows.extend_from_slice(&self.sums);
         self.rows.put_u64_le(self.frees_bytes);
         self.rows

@@ -58,6 +58,8 @@ impl MergedKeyTables {
         let Some(&winner) = self.losers.first() else {
             return Ok(None);
         };
+        // `new` has already moved each cursor to its first row, so the first call must not move one
+        // again.
         if self.started {
             self.cursors[winner].advance()?;
             self.update_loser_tree(winner);

@@ -144,6 +144,8 @@ impl SegmentId {
     pub fn from_file_name(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(FILE_SUFFIX)?;
         let id = SegmentId(u64::from_str_radix(digits, 16).ok()?);
+        // The parser also accepts a sign, capitals and fewer digits. Such a name is not the one
+        // under which this ID would be opened.
         (id.file_name() == name).then_some(id)
     }
 }

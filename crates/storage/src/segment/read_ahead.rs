@@ -16,6 +16,7 @@ pub struct ReadAhead {
 impl ReadAhead {
     /// Returns the bytes to prefetch if a scan at offset `at` is near the end of the prefetched range.
     pub(super) fn advance_to(&mut self, at: usize) -> Option<Range<usize>> {
+        // The range leaves out both what is already prefetched and what the scan has jumped over.
         let due = self.until.max(at)..at + 2 * AHEAD_BYTES;
         let due = (at + AHEAD_BYTES > self.until).then_some(due)?;
         self.until = due.end;

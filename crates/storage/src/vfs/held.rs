@@ -95,6 +95,8 @@ impl HeldDirectories {
 
     /// Locates `path` as an entry of its parent, to create, rename or remove it.
     pub(super) fn locate_entry<'a>(&self, path: &'a Path) -> io::Result<Location<'a>> {
+        // In reverse order, the innermost held directory is found first. A directory's own slot is
+        // skipped, because its entry is in its parent.
         for slot in self.slots.iter().rev().filter(|slot| slot.path != path) {
             if let Ok(path) = path.strip_prefix(&slot.path)
                 && let held @ Some(_) = self.hold(slot)?

@@ -22,11 +22,16 @@ impl LastBlock {
     pub(super) fn record_append(&mut self, offset: u64, bytes: &[u8]) {
         let end = offset + bytes.len() as u64;
         let in_block = offset_in_block(end);
+        // The remembered bytes are kept only if this append continues them within the same block.
         if offset != self.end || bytes.len() >= in_block {
             self.bytes.clear();
         }
         self.bytes
             .extend_from_slice(&bytes[bytes.len().saturating_sub(in_block)..]);
+        assert!(
+            self.bytes.len() <= in_block,
+            "the remembered bytes must lie within the last block"
+        );
         self.end = end;
     }
 }

@@ -284,6 +284,7 @@ impl VfsFile for OsFile {
     }
 
     fn write_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        // Direct I/O bypasses the page cache but not the disk's own cache, so a sync must follow.
         #[cfg(target_os = "linux")]
         if self.sync != SyncMode::Never && self.direct.try_write(&self.file, offset, bytes)? {
             return self.sync();
@@ -292,6 +293,7 @@ impl VfsFile for OsFile {
             if write_all_dsync(&self.file, offset, bytes)? {
                 return Ok(());
             }
+            // `RWF_DSYNC` is unsupported here, so later writes to this file do not try it again.
             self.sync = SyncMode::Fdatasync;
         }
         self.write_at(offset, bytes)?;
@@ -308,6 +310,8 @@ impl VfsFile for OsFile {
         let before = self.last_block.bytes_before(offset);
         let start = offset - before.map_or(0, <[u8]>::len) as u64;
         let is_large = bytes.len() >= DIRECT_BYTES_MIN && self.sync != SyncMode::Never;
+        // Direct I/O writes whole blocks, so it is possible only if the earlier bytes of the first
+        // block are known.
         self.last_block.is_uncached = match before {
             Some(before)
                 if is_large
@@ -318,6 +322,8 @@ impl VfsFile for OsFile {
                 self.sync()?;
                 true
             }
+            // The last block is not in the page cache. Writing it from its start spares the kernel
+            // from reading it from the disk first.
             Some(before) if self.last_block.is_uncached => {
                 self.write_through(start, &[before, bytes].concat())?;
                 false

@@ -32,6 +32,8 @@ impl RecentPrefetches {
     }
 
     fn record_if_due_at(&self, block: usize, second: u32) -> bool {
+        // A block past the end of the file is never due. Two threads may both find a block due,
+        // which only repeats a hint.
         let due = self.due.get(block);
         let due = due.filter(|due| due.load(Ordering::Relaxed) <= second);
         due.inspect(|due| due.store(second + CACHED_SECONDS, Ordering::Relaxed))

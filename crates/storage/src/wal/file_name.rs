@@ -32,6 +32,7 @@ impl WalFileName {
     pub fn parse(name: &str) -> Option<Self> {
         let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
         let number = |text: &str| match text.len() {
+            // `from_str_radix` accepts a leading plus sign, which no WAL file name has.
             16 if !text.starts_with('+') => u64::from_str_radix(text, 16).ok(),
             _ => None,
         };

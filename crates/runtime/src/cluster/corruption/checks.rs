@@ -55,6 +55,8 @@ pub async fn run_initial_corruption_check(
             "found different hash values from remote peer"
         );
     }
+    // Without a majority, this member may be the wrong one, so it must not serve. Peers that the
+    // majority has outvoted do not keep it from starting.
     if comparison.tally == VoteResult::Split || comparison.corrupt_members().contains(&local) {
         let error = DataInconsistencyError(local);
         error!(%error, "checkInitialHashKV failed");
@@ -112,6 +114,8 @@ pub async fn check_compaction_hashes_periodically(member: MemberHandle, interval
         let mut hashes = member.keys_view().compaction_hashes();
         hashes.retain(|hash| hash.revision > agreed);
         let mut checked = 0;
+        // The newest hash that settles the question ends the check. An older one is tried only if
+        // some member could not be compared.
         for hash in hashes.into_iter().rev() {
             checked += 1;
             match check_compaction_hash_and_raise_alarms(&member, hash).await {

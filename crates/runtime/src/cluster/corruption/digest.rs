@@ -45,6 +45,8 @@ pub async fn compare_digests_until_stopped(member: MemberHandle, defects: Defect
         );
         member.mark_diverged(dispute.index);
         let recorded = spawn_blocking(move || defects.record_divergence(dispute.index));
+        // Stopping helps only if the next start will repair the member. Otherwise it keeps running,
+        // but serves no data.
         if recorded.await.unwrap_or(false) {
             let reason = "this member has diverged; start it again to repair it from a peer";
             return member.stop_on_disk_failure(reason.to_owned());
@@ -163,6 +165,7 @@ impl DigestAuditor {
                     HashTarget::Current,
                 )
                 .await;
+                // The hashes have no majority either, so the dispute stays open.
                 let Some(VoteResult::Majority { outvoted }) = survey.map(|it| it.tally) else {
                     return false;
                 };
@@ -178,6 +181,8 @@ impl DigestAuditor {
                     "members' states differ after applying a log entry, and there is no majority \
                      to tell which is correct"
                 );
+                // The dispute is closed only once the alarm is active, so that a failed proposal
+                // does not hide it.
                 alarm::raise_corrupt_alarm(member, WHOLE_CLUSTER).await
             }
         };
@@ -198,6 +203,8 @@ async fn quarantine_diverged_member(member: &MemberHandle) {
         is_raised = is_raised || alarm::raise_corrupt_alarm(member, local).await;
         let cluster = member.read_view().cluster;
         for successor in successors(&cluster.membership, local) {
+            // This is checked before each successor, because the previous transfer may have
+            // succeeded.
             if member.is_leader() {
                 let _ = timeout(
                     HANDOVER_TIMEOUT,

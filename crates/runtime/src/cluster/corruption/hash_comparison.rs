@@ -66,6 +66,8 @@ impl HashComparison {
         }
         sleep(RETRY_PAUSE).await;
         let second = Self::compare_once(member, target).await?;
+        // A split blames no particular member, so it contradicts no result of the second
+        // comparison.
         let confirms = |id: &MemberId| {
             first.tally == VoteResult::Split || first.corrupt_members().contains(id)
         };
@@ -109,6 +111,8 @@ impl HashComparison {
         };
         let responses = fetch_peer_hashes(member, ours).await;
         let mut newest = None;
+        // The read index is requested after the peers have answered. The view then includes all
+        // that a healthy peer can have applied.
         if let HashTarget::Linearizable = target {
             member
                 .wait_for_read_index()

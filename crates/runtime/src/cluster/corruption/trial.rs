@@ -113,6 +113,8 @@ async fn compare(member: &MemberHandle, comparison: Comparison, turn: usize) -> 
         let mut answers = answers.into_iter();
         voters.retain(|_| answers.next() != Some(Some(true)));
     }
+    // The quorum is counted before unreachable voters are dropped, so that a minority cannot
+    // declare a mismatch.
     let (quorum, mut differing) = (voters.len() / 2 + 1, 0);
     voters.retain(|it| member.is_peer_reachable(it.id()));
     let first = turn.checked_rem(voters.len())?;
@@ -131,6 +133,8 @@ async fn compare(member: &MemberHandle, comparison: Comparison, turn: usize) -> 
         let Ok(theirs) = theirs.inspect_err(|error| log(&error.to_string())) else {
             continue;
         };
+        // The voter may have applied more entries meanwhile. Catch up first, or a healthy voter
+        // would count as being ahead.
         member.wait_for_read_index().await.ok()?;
         let vote = classify_peer_hash(ours, &view.keys, Some(&member.keys_view()), theirs);
         match vote.inspect_err(|reason| log(reason)) {

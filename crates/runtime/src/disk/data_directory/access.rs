@@ -30,6 +30,7 @@ pub fn find_access_problems(config: &Config) -> Vec<Problem> {
     if let Some((_, access)) = in_wal.iter_mut().rfind(|(path, _)| is_log(path)) {
         *access |= Access::WRITE_OK;
     }
+    // The command that repairs the data directory is recursive, so it also covers a WAL inside it.
     if wal.starts_with(data) {
         in_data.append(&mut in_wal);
     }
@@ -54,6 +55,7 @@ fn needed_access(directory: &Path) -> Vec<(PathBuf, Access)> {
 
 fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<Problem> {
     let (user, group) = (geteuid().as_raw(), getegid().as_raw());
+    // The member would have to create the directory, so the nearest existing parent decides.
     if !root.exists() {
         let absolute = std::path::absolute(root).ok()?;
         let parent = absolute.ancestors().find(|path| path.exists())?;
@@ -75,6 +77,7 @@ fn check_tree(root: &Path, needed: &[(PathBuf, Access)]) -> Option<Problem> {
     let remedy = match error {
         Errno::ROFS => "mount its file system for writing".to_owned(),
         Errno::NOTDIR => "move that file away, or use another directory".to_owned(),
+        // This user already owns the path, so `chown` would change nothing.
         _ if fs::metadata(path).is_ok_and(|it| it.uid() == user) => {
             format!("run `chmod -R u+rwX {root:?}`")
         }

@@ -18,6 +18,7 @@ impl CoreThread {
                 positions.durable = log.persisted.0;
                 positions.committed = log.committed.0;
             }
+            // An entry that takes several steps counts as applied only after the last of them.
             MemberComponent::Apply if !self.core.applied_state().is_mid_entry() => {
                 positions.applied = self.core.applied_state().applied_index().0;
             }
