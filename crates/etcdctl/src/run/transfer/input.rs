@@ -125,7 +125,9 @@ impl<R: BufRead> Read for JsonText<'_, R> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::line::decode;
+    use kvorum_proto::mvccpb::KeyValue;
+
+    use super::super::line::{decode, encode};
     use super::*;
 
     const KEYS: &str = "{\"key\":\"/a\",\"value\":\"é\"}\n{\"key\":\"/b\",\"value\":\"é\"}\n";
@@ -172,6 +174,50 @@ mod tests {
         ] {
             let problem = read(KEYS.as_bytes().chain(end)).unwrap_err();
             assert!(problem.contains(cause), "{problem}");
+        }
+    }
+
+    #[test]
+    fn random_export_is_read_whole_and_a_cut_object_is_refused() {
+        let pieces: [&[u8]; 10] = [
+            b"\nError: ",
+            b"\nExported ",
+            b"\r",
+            b"\0",
+            b"\x1b",
+            b"\xff",
+            b"\"}",
+            b"\\",
+            "é\u{feff}".as_bytes(),
+            &[b'x'; 9_000],
+        ];
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut text = || {
+                Vec::from_iter(
+                    (0..random.usize(1..30)).map(|_| pieces[random.usize(..pieces.len())]),
+                )
+                .concat()
+            };
+            let pairs = [(); 3].map(|()| KeyValue {
+                key: text().into(),
+                value: text().into(),
+                ..KeyValue::default()
+            });
+            let file = String::from_iter(pairs.iter().map(encode))
+                .replace('\n', ["\n", "\r\n"][random.usize(..2)]);
+            let read = |bytes: &[u8]| {
+                let mut found = Vec::new();
+                let take = |object| decode(&object).map(|pair| found.push(pair));
+                for_each_object(bytes, 0, |problem| problem, take).map(|()| found)
+            };
+            assert!(
+                read(file.as_bytes()).is_ok_and(|it| it == pairs),
+                "seed {seed}"
+            );
+            let (start, rest) = file.as_bytes().split_at(random.usize(1..file.len()));
+            let is_within_object = !start.ends_with(b"\n") && !matches!(rest[0], b'\r' | b'\n');
+            assert_eq!(read(start).is_err(), is_within_object, "seed {seed}");
         }
     }
 
