@@ -208,8 +208,9 @@ impl<V: Vfs> HistoryFiles<V> {
     }
 
     fn is_old_data(&self, directory: &Path, name: &str) -> bool {
-        // `--wal-dir` may name a directory with other contents, even the data directory.
-        if directory == self.wal {
+        // `--wal-dir` may name a directory with other contents, even the data directory. If it names `member`, the rest of
+        // that has to go too, or the new data could not take its place.
+        if directory == self.wal && directory != self.member {
             return name.ends_with(".wal") || name == history::FILE_NAME;
         }
         !NAMES_LEFT_IN_PLACE.contains(&name)

@@ -46,6 +46,27 @@ fn assert_waits(cluster: &TestCluster, member: usize, reason: &str) {
     assert_eq!(cluster.endpoint_status(member), None);
 }
 
+/// Only the WAL was set aside, and every start then failed to put the restored data in place.
+#[test]
+fn restore_works_with_the_wal_in_the_member_directory() {
+    let Some(mut cluster) = start_with_data(1, &[]) else {
+        return;
+    };
+    let setting = save_snapshot(&cluster, "snapshot.db");
+    let wal = format!("--wal-dir={}/member", cluster.data_directory(0).display());
+    cluster.kill(0);
+    cluster.wipe_data(0);
+    for (flags, expected) in [
+        (&[&*wal][..], false),
+        (&[&wal, &setting], true),
+        (&[&wal], true),
+    ] {
+        relaunch(&mut cluster, 0, flags);
+        cluster.wait_ready(0);
+        assert_eq!(has_data(&cluster, 0), expected, "{flags:?}");
+    }
+}
+
 #[test]
 fn restore_setting_works_once() {
     let Some(mut cluster) = start_with_data(3, &[]) else {
