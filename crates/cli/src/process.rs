@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::consts::{SIGPIPE, SIGXFSZ};
-use signal_hook::iterator::Signals;
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 use signal_hook::low_level;
 
 use crate::failure::ERROR;
@@ -19,6 +20,8 @@ use crate::failure::ERROR;
 const INIT_PID: u32 = 1;
 /// Shells report a process that a signal has ended with this plus the signal's number.
 const SIGNALED_EXIT_CODE: i32 = 128;
+/// The `si_code` of a signal that no process has sent; see sigaction(2).
+const SI_KERNEL: i32 = 0x80;
 
 static REACTIONS: Mutex<Reactions> = Mutex::new(Reactions {
     is_listening: false,
@@ -26,8 +29,17 @@ static REACTIONS: Mutex<Reactions> = Mutex::new(Reactions {
     handlers: Vec::new(),
 });
 
-/// Gets a signal's number, and returns whether the process goes on.
-type Handler = Arc<dyn Fn(i32) -> bool + Send + Sync>;
+/// A signal that asks the process to end.
+#[derive(Clone, Copy, Debug)]
+pub struct StopSignal {
+    /// Its number.
+    pub number: i32,
+    /// A terminal sends its signals to all processes of the job, and so to this one's children too.
+    pub is_from_terminal: bool,
+}
+
+/// Gets a signal, and returns whether the process goes on.
+type Handler = Arc<dyn Fn(StopSignal) -> bool + Send + Sync>;
 
 /// What a stop signal sets off.
 struct Reactions {
@@ -51,10 +63,14 @@ impl Reactions {
             let ignored = ignored_signals();
             let is_ignored = move |signal: i32| ignored >> (signal - 1) & 1 == 1;
             let others = [SIGHUP, SIGQUIT].into_iter().filter(|it| !is_ignored(*it));
-            let mut signals = Signals::new(others.chain([SIGINT, SIGTERM]))?;
+            let mut signals = SignalsInfo::<WithRawSiginfo>::new(others.chain([SIGINT, SIGTERM]))?;
             let receive = move || {
-                for signal in &mut signals {
-                    Self::lock().react(signal, is_ignored(signal));
+                for info in &mut signals {
+                    let signal = StopSignal {
+                        number: info.si_signo,
+                        is_from_terminal: info.si_code == SI_KERNEL,
+                    };
+                    Self::lock().react(signal, is_ignored(signal.number));
                 }
             };
             std::thread::Builder::new()
@@ -65,7 +81,7 @@ impl Reactions {
         Ok(reactions)
     }
 
-    fn react(&self, signal: i32, is_ignored: bool) {
+    fn react(&self, signal: StopSignal, is_ignored: bool) {
         if self.handlers.iter().rev().any(|handler| handler(signal)) || is_ignored {
             return;
         }
@@ -75,7 +91,7 @@ impl Reactions {
                 .is_err_and(|it| it.kind() == io::ErrorKind::DirectoryNotEmpty)
             {}
         }
-        end_by_signal(signal, SIGNALED_EXIT_CODE + signal);
+        end_by_signal(signal.number, SIGNALED_EXIT_CODE + signal.number);
     }
 }
 
@@ -138,7 +154,7 @@ pub struct Interception(Handler);
 /// # Errors
 /// The signal handler cannot be installed.
 pub fn intercept(
-    handler: impl Fn(i32) -> bool + Send + Sync + 'static,
+    handler: impl Fn(StopSignal) -> bool + Send + Sync + 'static,
 ) -> io::Result<Interception> {
     let handler: Handler = Arc::new(handler);
     Reactions::listening()?.handlers.push(Arc::clone(&handler));

@@ -10,7 +10,8 @@ use crate::signals::ShutdownSignal;
 /// Waits for `q` or a signal. Never returns if standard input is no terminal.
 pub(crate) async fn wait_for_quit() {
     // A job in the background would be stopped for changing the modes.
-    let is_in_foreground = tcgetpgrp(stdin()) == Ok(rustix::process::getpgrp());
+    // A group from outside the PID namespace has no ID, so the terminal is asked first, and fails.
+    let is_in_foreground = tcgetpgrp(stdin()).is_ok_and(|it| it == rustix::process::getpgrp());
     let Some(Ok(mut stop)) = is_in_foreground.then(ShutdownSignal::of_any_kind) else {
         return std::future::pending().await;
     };

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvorum_cli::CommandError;
-use kvorum_cli::process::{self, Interception, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use kvorum_cli::process::{self, Interception, SIGHUP, SIGINT, SIGQUIT, SIGTERM, StopSignal};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// A further signal ends a command that is still cleaning up, once this time has passed since the first.
@@ -14,7 +14,7 @@ const REPEAT_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Receives stop signals while it exists. Afterwards, they end the process again.
 pub(crate) struct ShutdownSignal {
     _interception: Interception,
-    received: UnboundedReceiver<i32>,
+    received: UnboundedReceiver<StopSignal>,
     first_at: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -35,7 +35,7 @@ impl ShutdownSignal {
         let shared = Arc::clone(&first_at);
         let interception = process::intercept(move |signal| {
             let mut first_at = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            wanted.contains(&signal)
+            wanted.contains(&signal.number)
                 && first_at.get_or_insert_with(Instant::now).elapsed() < REPEAT_PAUSE_MIN
                 && sender.send(signal).is_ok()
         });
@@ -50,8 +50,8 @@ impl ShutdownSignal {
         self.received.recv().await;
     }
 
-    /// Returns the number of the next signal, for a caller that passes it on. A further one is then received too.
-    pub(crate) async fn take_to_pass_on(&mut self) -> i32 {
+    /// Returns the next signal, for a caller that passes it on. A further one is then received too.
+    pub(crate) async fn take_to_pass_on(&mut self) -> StopSignal {
         let signal = self.received.recv().await;
         *self.first_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
         signal.expect("the interception holds the sender")

@@ -4,7 +4,6 @@
 
 use std::convert::Infallible;
 use std::ffi::OsString;
-use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStringExt as _;
 use std::process::ExitStatus;
@@ -12,8 +11,7 @@ use std::process::ExitStatus;
 use bytes::Bytes;
 use kvorum_client::{Client, Election, ElectionObserver, Error, Mutex, Session};
 use kvorum_proto::etcdserverpb::RangeRequest;
-use rustix::process::{Pid, Signal, getpgrp, kill_process};
-use rustix::termios::tcgetpgrp;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Child;
 
 use super::{format_exit_status, load_settings, spawn_user_command};
@@ -188,13 +186,12 @@ async fn wait_and_pass_signals_on(
     child: &mut Child,
     stop: &mut ShutdownSignal,
 ) -> io::Result<ExitStatus> {
-    let is_in_foreground = || File::open("/dev/tty").is_ok_and(|it| tcgetpgrp(it) == Ok(getpgrp()));
     loop {
         tokio::select! {
             exit = child.wait() => return exit,
-            signal = stop.take_to_pass_on() => match signal {
+            signal = stop.take_to_pass_on() => match signal.number {
                 // The terminal has sent Ctrl-C to the command too, and a second one may cut its cleanup short.
-                SIGINT if is_in_foreground() => {}
+                SIGINT if signal.is_from_terminal => {}
                 SIGINT => send_signal(child, Signal::INT),
                 _ => send_signal(child, Signal::TERM),
             },

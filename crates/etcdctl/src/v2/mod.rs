@@ -109,7 +109,7 @@ async fn dispatch_command(
     line: &ParsedArgs,
 ) -> Result<(), CommandError> {
     let is_endless = matches!(command, "watch" | "exec-watch") || line.is_flag_set("forever");
-    let succeed_on_interrupt = |signal| match signal {
+    let succeed_on_interrupt = |signal: process::StopSignal| match signal.number {
         SIGINT => std::process::exit(0),
         _ => false,
     };

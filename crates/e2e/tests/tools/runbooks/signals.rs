@@ -132,6 +132,24 @@ fn command_still_ends_on_a_signal_after_a_password_prompt() {
     assert_eq!(watch.finish().0.signal(), Some(Signal::TERM.as_raw()));
 }
 
+/// Every SIGINT of a job in the foreground was taken for a Ctrl-C, which the command gets by itself.
+#[test]
+fn lock_on_a_terminal_passes_on_the_interrupt_of_another_process() {
+    let server = start_kvorum(&[]);
+    let script = "trap 'kill $!; exit 7' INT; sleep 20 & echo started; wait";
+    let lock = etcdctl(&server.endpoint(), "lock l -- env --default-signal sh -c");
+    let mut command = Command::new("setsid");
+    command
+        .arg("--ctty")
+        .arg(lock.get_program())
+        .args(lock.get_args())
+        .arg(script);
+    let mut lock = TerminalProcess::spawn(command, None);
+    assert!(lock.read_until(|output| output.contains("started")));
+    lock.signal(Signal::INT);
+    assert_eq!(lock.finish().0.code(), Some(7));
+}
+
 #[test]
 fn lock_passes_a_signal_to_its_command_and_is_released_after_it() {
     let server = start_kvorum(&[]);
