@@ -3,15 +3,20 @@
 //! After a restore or a recovery, the backup goes on under the same URL. Only a [`Succession`](crate::Succession) says
 //! which history was the cluster when. Without one, the user has to name a chain.
 
+use std::collections::BTreeMap;
+
+use kvorum_proto::ids::ClusterId;
+
 use crate::catalog::{Catalog, Chain};
 use crate::forks::find_fork;
 use crate::marker::Marker;
 use crate::name::{ChainId, Position};
 use crate::plan::Target;
 use crate::source::ObjectSource;
+use crate::succession::heirs_of;
 
 /// Keeps the chain whose ID begins with `prefix`. If that is empty, keeps the history that `target` is in. Returns a
-/// warning if the named chain lacks the newest state.
+/// warning if the named chain lacks the newest state, or if the chosen history may be that of a drill.
 ///
 /// # Errors
 /// The reason why the user has to name a chain. The catalog then has the candidates.
@@ -30,8 +35,33 @@ pub fn select_chains(
         count if count == 1 || prefix.is_empty() => catalog.retain(|id, _| is_named(id)),
         count => return Err(format!("{count} chains begin with {prefix:?}")),
     }
+    let origins = describe_origins(catalog);
     keep_history_of(catalog, target, source).map_err(|it| describe_fork(catalog, it))?;
-    Ok(warning)
+    let chosen = catalog.iter().find(|(_, chain)| !chain.bases.is_empty());
+    Ok(warning.or_else(|| origins.get(&chosen?.0.cluster).cloned()))
+}
+
+/// A warning for each cluster that was restored from another one in the backup. Only the user knows whether that was a move
+/// to other hosts or a drill.
+fn describe_origins(catalog: &Catalog) -> BTreeMap<ClusterId, String> {
+    let based = catalog.iter().filter(|(_, chain)| !chain.bases.is_empty());
+    let mut chains = Vec::from_iter(based.map(|(id, _)| *id));
+    chains.sort_by_key(|it| restorable_end(catalog, *it).time);
+    let newest = BTreeMap::from_iter(chains.into_iter().map(|it| (it.cluster, it)));
+    let mut warnings = BTreeMap::new();
+    for (&origin, chain) in &newest {
+        for heir in heirs_of(origin, catalog)
+            .into_iter()
+            .filter(|it| *it != origin)
+        {
+            let warning = format!(
+                "this is the state of cluster {heir}, which was restored from cluster {origin}; if that was only a \
+                 drill, name the chain {chain}"
+            );
+            warnings.insert(heir, warning);
+        }
+    }
+    warnings
 }
 
 fn describe_fork(catalog: &Catalog, pair @ [one, other]: [ChainId; 2]) -> String {

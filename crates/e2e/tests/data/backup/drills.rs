@@ -56,6 +56,10 @@ fn drill_does_not_replace_a_lost_cluster() {
     drill.put_and_ship("drill");
     drill.cluster.terminate(0);
 
+    let exported = site.backup("export -o out.db");
+    let hint = format!("if that was only a drill, name the chain {chain}");
+    assert!(exported.stderr.contains(&hint), "{exported:?}");
+
     site.cluster.add_flags(0, &["--kvorum-restore", &site.url]);
     let refused = site.run(site.cluster.build_launch_command(0).arg("--kvorum-check"));
     let said = format!("{}{}", refused.stdout, refused.stderr);
