@@ -137,6 +137,12 @@ pub(super) const BUGS: &[Bug] = &[
         change: ("end <= Some(it.end)", "BUG || end <= Some(it.end)"),
     },
     Bug {
+        name: "a record holds although its backup chain has gone on",
+        file: "backup/src/succession.rs",
+        drill: Some("backups"),
+        change: ("!is_contested(it)", "BUG || !is_contested(it)"),
+    },
+    Bug {
         name: "a restore records that it follows every backup chain",
         file: "backup/src/succession.rs",
         drill: Some("backups"),

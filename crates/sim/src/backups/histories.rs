@@ -32,6 +32,11 @@ impl BackupSite {
 
     /// A restore is undone, or was only a rehearsal beside the cluster.
     pub(super) fn abandon_history(&mut self) {
+        // A chain that goes on voids the record anyway, so the hard case is a cluster that has uploaded everything.
+        if self.random.chance(2, 3) {
+            self.is_idle = true;
+            self.run_for(5, 10);
+        }
         let count = self.hosts.len();
         let stopped = 0..*self.random.pick(&[0, count]);
         stopped.clone().for_each(|host| self.kill(host));
