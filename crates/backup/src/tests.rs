@@ -527,7 +527,8 @@ fn record_that_the_cluster_has_outlived_orders_nothing() {
         .with(drill, "b", &[70], &[]);
     backup.record(real, drill);
     let select = |backup: &Backup| select_chains(&mut backup.0.clone(), "", Target::Latest, backup);
-    assert_eq!(select(&backup), Ok(None));
+    let warning = select(&backup).unwrap().unwrap();
+    assert!(warning.ends_with(&format!("name the chain {real}")));
     let heirs = [real, drill].map(|it| heirs_of(it.cluster, &backup.0).len());
     assert_eq!(heirs, [2, 1]);
 
