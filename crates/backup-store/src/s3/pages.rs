@@ -51,7 +51,7 @@ impl HttpService for CheckedPages<HttpClient> {
 enum BadPage {
     #[error("the server has sent an error in place of a listing")]
     Error,
-    #[error("the server's listing is cut short, or is none")]
+    #[error("the server's listing is cut short, or its reply is not a listing")]
     CutShort,
     #[error("the server's listing is incomplete, and has no token for the next page")]
     NoNextPage,

@@ -101,6 +101,7 @@ fn forward_slow_requests(mut client: TcpStream, port: u16, delay: Duration) -> i
         }
     });
     for piece in pieces {
+        // The pause is the slow link itself: each 4 KiB takes `delay`.
         thread::sleep(delay * piece.len() as u32 / 4096);
         server.write_all(&piece)?;
     }
