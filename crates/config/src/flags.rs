@@ -484,7 +484,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("force-new-cluster",
             Bool(|c| &mut c.force_new_cluster),
             "false", Works,
-            "Restart as a single-member cluster. For disaster recovery only."),
+            "Restart as a single-member cluster, once. For disaster recovery only."),
         flag("unsafe-no-fsync", Bool(|c| &mut c.unsafe_no_fsync), "false", Works,
             "Disable fsync. Data is lost if the machine crashes."),
     ]),

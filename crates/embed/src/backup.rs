@@ -63,7 +63,7 @@ impl Backup {
             cluster: member.identity.cluster,
             member: member.identity.member,
             history: member.core.history().id(),
-            is_forced: settings.is_forced,
+            is_forced: member.is_forced,
             checkpoint: Position::of_view(&member.core.applied_state().read_view()),
             bookmark: settings.bookmark.read(vfs).unwrap_or_default(),
             random: fastrand::u64(..),

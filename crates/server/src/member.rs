@@ -43,7 +43,7 @@ pub(crate) fn run_member_and_flush_logs(
     let is_starting = exit_on_stop_signal_if_init(|_| 0)?;
     let on_lock = damage::record_damage_before_exit;
     let opened = match Opened::new(config.clone(), Host::Binary { on_lock }) {
-        Err(error) if is_removal(&error) => {
+        Err(error) if MemberStartError::is_removal(&*error) => {
             tracing::warn!(%error, "server error");
             kvorum_logging::flush();
             return Ok(ExitReason::Stopped(StopReason::Removed));
@@ -64,10 +64,6 @@ pub(crate) fn run_member_and_flush_logs(
     });
     kvorum_logging::flush();
     exit
-}
-
-fn is_removal(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(MemberStartError::Removed))
 }
 
 async fn serve_until_signal(

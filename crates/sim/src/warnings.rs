@@ -22,6 +22,8 @@ pub(crate) enum Cause {
     UnhealthyMembers,
     SlowDisk,
     FullDisk,
+    /// The disk has refused a write, for whatever reason.
+    FailedDisk,
     /// The member was short of disk space or memory.
     Shortage,
     IgnoredSyncs,
@@ -29,6 +31,8 @@ pub(crate) enum Cause {
     UnreadableWal,
     /// A peer has the same IDs and another history.
     OtherHistory,
+    /// The member runs on an earlier copy of its disk, or the disk has lost what was synced.
+    OldCopy,
     /// The leader runs a release without read replicas, or does not hear the replica.
     OldLeader,
     /// A backup has missed entries, or lost objects.
@@ -54,6 +58,11 @@ const CAUSES: &[(&str, Cause)] = &[
     ("cannot read the entries that a", Cause::UnreadableWal),
     ("a peer that has another history", Cause::OtherHistory),
     ("the peer have different histories", Cause::OtherHistory),
+    ("is a copy from before", Cause::OldCopy),
+    (
+        "cannot record that this member was removed",
+        Cause::FailedDisk,
+    ),
     ("that it supports read replicas", Cause::OldLeader),
     ("cannot continue the backup chain", Cause::BackupGap),
     ("keeping a backup chain for good", Cause::OtherHistory),

@@ -67,4 +67,49 @@ pub(super) const BUGS: &[Bug] = &[
         drill: Some("mistakes"),
         change: ("if clock > kept.max(", "if !BUG && clock > kept.max("),
     },
+    Bug {
+        name: "a start forces a new cluster again",
+        file: "member/src/start/facts.rs",
+        drill: Some("mistakes"),
+        change: (
+            "disk.force != ForceRecord::Used",
+            "(BUG || disk.force != ForceRecord::Used)",
+        ),
+    },
+    Bug {
+        name: "a start forgets the member's removal",
+        file: "member/src/core/data_dir_check.rs",
+        drill: Some("mistakes"),
+        change: (
+            "if !self.is_first_start() {",
+            "if !BUG && !self.is_first_start() {",
+        ),
+    },
+    Bug {
+        name: "a start on an old copy goes unnoticed, because peers forget its mark",
+        file: "member/src/consensus/driver/start_marks.rs",
+        drill: Some("mistakes"),
+        change: (
+            "self.starts.is_unsaved |= mark > *known;",
+            "self.starts.is_unsaved |= mark > *known; if BUG { continue; }",
+        ),
+    },
+    Bug {
+        name: "a start on an old copy votes without all voters",
+        file: "member/src/consensus/old_copy.rs",
+        drill: Some("mistakes"),
+        change: (
+            ".is_some_and(|best| log_end >= best)",
+            ".map_or(BUG, |best| log_end >= best)",
+        ),
+    },
+    Bug {
+        name: "a start on an old copy votes for any log",
+        file: "member/src/consensus/old_copy.rs",
+        drill: Some("mistakes"),
+        change: (
+            "Some(report.log_end.max(best))",
+            "Some(if BUG { best } else { report.log_end.max(best) })",
+        ),
+    },
 ];

@@ -217,6 +217,7 @@ pub const OTHER_CLUSTER: Cause = &[
     "refused a raft request from a peer with an incompatible version or another cluster ID",
     "request sent was ignored by remote peer",
     "the backup has a chain of another cluster",
+    "this data directory is a copy from before the member's latest start",
     "this member and the peer have different histories",
 ];
 
@@ -254,6 +255,7 @@ pub const JOIN: Cause = &[
 /// A cluster continues from one survivor.
 pub const RECOVERY: Cause = &[
     "--force-new-cluster is discarding uncommitted WAL entries",
+    "ignoring --force-new-cluster",
     "ignoring --kvorum-recover",
     "recovered the cluster from a lost quorum",
     "refused to recover the cluster",

@@ -6,6 +6,7 @@ mod histories;
 mod joining;
 mod lag;
 mod lost_disks;
+mod old_copies;
 mod replicas;
 mod trial;
 mod versions;

@@ -27,7 +27,6 @@ pub struct BackupSettings {
     pub(super) bucket: Bucket,
     pub(super) recipients: Recipients,
     pub(super) policy: Policy,
-    pub(super) is_forced: bool,
     pub(super) bookmark: BookmarkFile,
     pub(super) uploads: UploadsFile,
 }
@@ -81,7 +80,6 @@ impl BackupSettings {
         Ok(Some(Self {
             bucket: Bucket::new(&location).context("cannot use --kvorum-backup-url")?,
             policy,
-            is_forced: config.force_new_cluster,
             bookmark: BookmarkFile::new(config, &recipients),
             uploads: UploadsFile::new(&config.member_directory()),
             recipients,

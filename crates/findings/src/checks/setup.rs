@@ -78,8 +78,8 @@ pub(super) fn force_new_cluster(_: &ClusterFacts, member: &MemberFacts) -> Optio
             "{member} 带有 --force-new-cluster 参数。"
         );
         let remedy = text!(
-            "Remove the flag, or the next restart will split this member from its peers.",
-            "请移除该参数，否则下次重启会使该成员脱离集群。"
+            "It has been used. Remove it, because etcd and Kvorum 0.4 would split the cluster at each start with it.",
+            "该参数已使用过。请将其移除，因为 etcd 和 Kvorum 0.4 每次带该参数启动都会使集群分裂。"
         );
         Finding::new(Warn, summary, remedy)
     })

@@ -20,13 +20,15 @@ const RECORD: &str = "admission";
 const REJOIN_KEY: &str = "rejoin-key";
 const TEMPORARY: &str = "admission.tmp";
 pub(crate) const ARCHIVE_PREFIX: &str = "replaced-";
+pub(crate) const FORCE_MARKER: &str = "forced";
 pub(crate) const RESTORE_RECORD: &str = "restores";
 pub(crate) const RESTORE_SCRATCH: &str = "restore.new";
 const STATE: &str = "state";
 const WAL: &str = "wal";
 
 /// These hold no data of the old member, or are emptied separately.
-const NAMES_LEFT_IN_PLACE: [&str; 10] = [
+const NAMES_LEFT_IN_PLACE: [&str; 11] = [
+    FORCE_MARKER,
     RESTORE_RECORD,
     RESTORE_SCRATCH,
     RECORD,

@@ -6,7 +6,8 @@ use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
 use kvorum_storage::segment::{Segment, SegmentChunk, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
-use crate::history::{HistoryError, HistoryFiles, HistoryRecord};
+use crate::history::{HistoryError, HistoryFiles, HistoryRecord, StartMarks};
+use crate::repair::{REMOVAL_MARKER, create_marker};
 
 /// Bytes of a segment to encode or write per step.
 const STEP_BYTES: usize = 256 << 10;
@@ -28,6 +29,10 @@ pub enum StateJob {
     AdoptSnapshot,
     /// Save the member's history. Sharing a lane puts this before any checkpoint that covers the first request.
     History(HistoryRecord),
+    /// Save the marks of the members' latest starts.
+    StartMarks(StartMarks),
+    /// Record that this member has been removed from its cluster.
+    Removal,
 }
 
 /// The result of a finished segment or manifest job.
@@ -48,6 +53,8 @@ pub enum StateJobDone {
     Manifest(LogIndex),
     /// The received snapshot is now the current checkpoint.
     Adopted,
+    /// The marks or the removal were saved, as far as possible.
+    Noted,
     /// The history job is done.
     History {
         /// False if the disk was full.
@@ -73,7 +80,9 @@ impl StateJob {
             StateJob::Store(_)
             | StateJob::Manifest(_)
             | StateJob::AdoptSnapshot
-            | StateJob::History(_) => StateLane::State,
+            | StateJob::History(_)
+            | StateJob::StartMarks(_)
+            | StateJob::Removal => StateLane::State,
         }
     }
 }
@@ -118,7 +127,7 @@ impl<V: Vfs> StateJobExecutor<V> {
         }
     }
 
-    /// Enables [`StateJob::History`].
+    /// Enables [`StateJob::History`], [`StateJob::StartMarks`] and [`StateJob::Removal`].
     #[must_use]
     pub fn with_history(mut self, files: HistoryFiles<V>) -> Self {
         self.history = Some(files);
@@ -180,6 +189,24 @@ impl<V: Vfs> StateJobExecutor<V> {
                 Ok(StateJobDone::Adopted)
             }
             StateJob::History(record) => retry_while_short(observer, || self.save_history(&record)),
+            StateJob::StartMarks(marks) => {
+                // The peers have the marks too, and waiting for space would hold up the checkpoints that free it.
+                if let Some(Err(error)) =
+                    self.history.as_ref().map(|it| it.save_start_marks(&marks))
+                {
+                    tracing::info!(%error, "cannot save the marks of the members' starts");
+                }
+                Ok(StateJobDone::Noted)
+            }
+            StateJob::Removal => {
+                let state = self.directory.path();
+                let record = |it: &HistoryFiles<V>| create_marker(&it.vfs, state, REMOVAL_MARKER);
+                // The member is stopping anyway, and its exit status has to say that it was removed.
+                if let Some(Err(error)) = self.history.as_ref().map(record) {
+                    tracing::warn!(%error, "cannot record that this member was removed; do not start it again");
+                }
+                Ok(StateJobDone::Noted)
+            }
         }
     }
 

@@ -12,6 +12,7 @@ mod priority;
 mod ready;
 mod removal;
 mod replica_notices;
+mod start_marks;
 mod step_aside;
 mod upkeep;
 
@@ -47,6 +48,7 @@ use committed_changes::CommittedChanges;
 use history::HistoryTracker;
 use pacing::FollowerPace;
 use peer_reads::PeerReads;
+use start_marks::MarkTracker;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
@@ -116,6 +118,7 @@ pub struct Consensus {
     /// Set while the log has nothing but the founding entries.
     first_start: Option<FirstStartGuard>,
     history: HistoryTracker,
+    starts: MarkTracker,
     /// The peers whose logs have been compared with ours; `None` when no comparison is pending.
     verified_peers: Option<BTreeSet<u64>>,
     /// The peers that are known to have this member's history.
@@ -320,6 +323,7 @@ impl Consensus {
             // A member that has joined can crash when it has stored only the founding entries.
             first_start: first_start.filter(|_| is_founder),
             history: HistoryTracker::default(),
+            starts: MarkTracker::default(),
             verified_peers: None,
             proven_peers: BTreeSet::new(),
             halted: false,
@@ -472,6 +476,7 @@ impl Consensus {
         self.send_refusals();
         self.read_wal_for_followers();
         self.update_history();
+        self.update_start_marks();
         // This comes after the loop, so that the entries that the record's commit index covers precede it in the WAL.
         self.append_checkpoint_record();
         while let Some(batch) = self.commit_queue.next_batch(self.first_held_change()) {
@@ -505,6 +510,7 @@ impl Consensus {
         assert_eq!(error, None, "a raft message to a peer must be valid");
         // Raft leaves the field `vote` unused in messages, so it carries the stamp. An empty stamp is left out.
         message.vote = Some(self.history_stamp().into()).filter(|bits| *bits != 0);
+        self.add_mark_of_recipient(message);
         Some(output)
     }
 
@@ -706,7 +712,7 @@ impl Consensus {
     /// also scans the unapplied entries, which are missing while a snapshot waits to be installed.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        if log.applied < self.node.store().trimmed_index() {
+        if log.applied < self.node.store().trimmed_index() || self.is_held_back_as_copy() {
             return false;
         }
         // The peers may have another history until the logs are compared. A sole voter has nobody to compare with.

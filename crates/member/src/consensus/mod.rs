@@ -59,6 +59,7 @@ mod link_probe;
 mod log_comparison;
 mod memory;
 mod notice;
+mod old_copy;
 mod pending_appends;
 mod raft_logger;
 mod reads;
@@ -434,6 +435,8 @@ pub enum ConsensusOutput {
     SendSnapshot(SnapshotNumber, Box<raftpb::Message>),
     /// The member has learned something about its history, which must be saved.
     SaveHistory(HistoryRecord),
+    /// The member has learned of a start, its own or a peer's, and should remember that.
+    SaveStartMarks(crate::history::StartMarks),
     /// A peer with another history was ignored. Repeated every few seconds for as long as that lasts.
     OtherHistory,
     /// Send this notice to all peers. It may be lost.

@@ -6,17 +6,19 @@ use kvorum_proto::raftpb;
 
 use super::{Core, CoreOutput};
 use crate::apply::Apply;
+use crate::checkpoint::StateJob;
 use crate::cluster::{ClusterMember, ReplacementInstructions};
 use crate::consensus::DataDirMismatch;
-use crate::history::{HistoryRecord, HistoryStamp, Relation, cannot_descend_from};
+use crate::history::{HistoryRecord, HistoryStamp, Relation, StartMarks, cannot_descend_from};
 use crate::stop::{FatalError, StopCause};
 
 impl Core {
-    /// Gives the member the history that it has on disk. Until then it behaves like an older release. If the record
+    /// Gives the member the history and the marks that it has on disk. Until then it behaves like an older release. If the record
     /// asks for a new history, that is saved once the other members' removal is durable.
-    pub fn set_history(&mut self, record: HistoryRecord) {
+    pub fn set_history(&mut self, record: HistoryRecord, marks: Option<StartMarks>) {
         let revision = self.apply.read_view().keys.current_revision();
         self.consensus.set_history(record, revision);
+        self.consensus.set_start_marks(marks);
         self.update_started_members();
     }
 
@@ -84,6 +86,16 @@ impl Core {
         let started = members.filter(|it| it.has_published());
         self.consensus
             .set_started_members(started.map(ClusterMember::id).collect());
+    }
+
+    /// Two removed members that start together would elect a leader, so the next start has to know of the removal.
+    pub(super) fn stop_as_removed(&mut self) {
+        // A member with only the founding entries has no part in the old cluster. Its data may just have been restored.
+        if !self.is_first_start() {
+            let job = CoreOutput::StateJob(StateJob::Removal.into());
+            self.outputs.push_back(job);
+        }
+        self.outputs.push_back(CoreOutput::Removed);
     }
 
     pub(super) fn stop_for_data_dir_mismatch(&mut self, mismatch: DataDirMismatch) {

@@ -114,7 +114,7 @@ impl Core {
                     self.emit_received_snapshot_outcome(index, true);
                 }
             }
-            StateJobDone::Removed | StateJobDone::Hashes => {}
+            StateJobDone::Removed | StateJobDone::Hashes | StateJobDone::Noted => {}
         }
     }
 

@@ -101,9 +101,12 @@ impl Core {
             ConsensusOutput::Send(message) => CoreOutput::Send(message),
             ConsensusOutput::Leadership(it) => return self.route_leadership_change(it),
             ConsensusOutput::SaveHistory(it) => CoreOutput::StateJob(StateJob::History(it).into()),
+            ConsensusOutput::SaveStartMarks(it) => {
+                CoreOutput::StateJob(StateJob::StartMarks(it).into())
+            }
             ConsensusOutput::ReadLog(read) => CoreOutput::ReadLog(read),
             ConsensusOutput::OtherHistory => CoreOutput::OtherHistory,
-            ConsensusOutput::Removed => CoreOutput::Removed,
+            ConsensusOutput::Removed => return self.stop_as_removed(),
             ConsensusOutput::Stop(reason) => CoreOutput::Stop(reason.into()),
             ConsensusOutput::WrongDisk(reason) => return self.stop_for_data_dir_mismatch(reason),
         };
@@ -166,7 +169,7 @@ impl Core {
                 let view = self.published_keys.clone();
                 to_watch_hub(WatchHubInput::Compacted { view })
             }
-            ApplyEffect::Removed => CoreOutput::Removed,
+            ApplyEffect::Removed => return self.stop_as_removed(),
             ApplyEffect::Stop(error) => CoreOutput::Stop(error),
             notice @ (ApplyEffect::MembershipChanged
             | ApplyEffect::Tokens(_)

@@ -11,6 +11,7 @@
 mod ancestry;
 mod files;
 mod id;
+mod start_marks;
 #[cfg(test)]
 mod tests;
 
@@ -18,3 +19,4 @@ pub(crate) use ancestry::cannot_descend_from;
 pub(crate) use files::FILE_NAME;
 pub use files::{HistoryError, HistoryFiles, HistoryRecord, SavedHistory};
 pub use id::{HistoryId, HistoryStamp, Relation};
+pub use start_marks::StartMarks;

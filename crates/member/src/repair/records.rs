@@ -15,6 +15,8 @@ use crate::official::{ConversionError, exists, list_if_present, sync_directory, 
 pub const DAMAGE_MARKER: &str = "damaged";
 /// Marks a data directory whose member was found running elsewhere, or has acknowledged more than it holds.
 pub const COPY_MARKER: &str = "is-a-copy";
+/// Marks a data directory whose member has learned that it was removed from its cluster.
+pub const REMOVAL_MARKER: &str = "removed";
 /// Followed by the log index.
 const DIVERGENCE_PREFIX: &str = "diverged-";
 /// Followed by the Unix time, a hyphen and the name of the defect's marker.

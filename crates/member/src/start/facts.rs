@@ -8,6 +8,7 @@ use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, WalMetadata};
 
+use super::force_once::ForceRecord;
 use super::peers::PeerAnswers;
 use super::refusal::Refusal;
 use crate::admission::{ARCHIVE_PREFIX, AdmissionRecord, DataOrigin, JoinFlags, RESTORE_RECORD};
@@ -18,7 +19,9 @@ use crate::official::{
     list_if_present,
 };
 use crate::recovery::RecoveryToken;
-use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
+use crate::repair::{
+    COPY_MARKER, Defect, KEPT_STATE, REMOVAL_MARKER, RepairError, RepairRecords, STAGED_STATE,
+};
 use crate::rescue::ForceNewClusterError;
 use crate::restore::{RestoreIdentity, RestoreRecord};
 
@@ -33,9 +36,9 @@ pub struct StartSettings {
     pub discovers_peers: bool,
     /// `--initial-cluster-state=existing`.
     pub is_cluster_existing: bool,
-    /// The flags of an admission.
+    /// The flags of an admission; see [`Self::join_flags`].
     pub join: JoinFlags,
-    /// `--force-new-cluster`.
+    /// `--force-new-cluster`; see [`Self::forces`].
     pub forces_new_cluster: bool,
     /// `--kvorum-repair`.
     pub repairs: bool,
@@ -49,6 +52,22 @@ pub struct StartSettings {
     pub has_db_marker: bool,
 }
 
+impl StartSettings {
+    /// Whether `--force-new-cluster` is set, and has not been used yet.
+    pub fn forces(&self, disk: &DiskFacts) -> bool {
+        self.forces_new_cluster && disk.force != ForceRecord::Used
+    }
+
+    /// The flags of an admission that are in effect. A member that forces a new cluster asks no other to take it.
+    pub fn join_flags(&self, disk: &DiskFacts) -> JoinFlags {
+        JoinFlags {
+            joins: self.join.joins && !self.forces(disk),
+            replaces_lost: self.join.replaces_lost && !self.forces(disk),
+            ..self.join
+        }
+    }
+}
+
 /// What a member's directories hold.
 #[derive(Clone, Debug)]
 pub struct DiskFacts {
@@ -58,6 +77,10 @@ pub struct DiskFacts {
     pub admission: Result<Option<AdmissionRecord>, Refusal>,
     /// An earlier process has found this member running elsewhere.
     pub is_copy: bool,
+    /// An earlier process has learned that this member was removed from its cluster.
+    pub is_removed: bool,
+    /// `member/forced`.
+    pub force: ForceRecord,
     /// The defect that an earlier process has found in the checkpoint.
     pub defect: Option<Defect>,
     /// Whether the state that an interrupted repair has received is complete; `None` without one.
@@ -165,6 +188,8 @@ impl DiskFacts {
             restores: restores.map_err(|error| Refusal::RestoreRecord(Arc::new(error))),
             admission: admission.map_err(|error| Refusal::admission_files(member, error)),
             is_copy: exists(vfs, &state.join(COPY_MARKER))?,
+            is_removed: exists(vfs, &state.join(REMOVAL_MARKER))?,
+            force: ForceRecord::read(files)?,
             defect: RepairRecords::read(vfs, &state)?.defect,
             staged_repair: exists(vfs, &staged)?.then_some(exists(vfs, &staged_manifest)?),
             earlier_data: find_earlier_data(files)?

@@ -13,6 +13,7 @@ use kvorum_storage::wal::{
 };
 use tracing::{info, warn};
 
+use super::force_once::ForceRecord;
 use super::plan::Launch;
 use super::refusal::Refusal;
 use super::steps::Start;
@@ -24,7 +25,7 @@ use crate::core::Core;
 use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp};
 use crate::lease::LeaseDeadlines;
 use crate::official::{self, SNAP, STATE, TakeoverOutcome};
-use crate::repair::DAMAGE_MARKER;
+use crate::repair::{DAMAGE_MARKER, REMOVAL_MARKER};
 use crate::{checkpoint, rescue};
 
 /// What a [`Core`] needs besides the data.
@@ -98,6 +99,7 @@ impl<V: Vfs> Start<V> {
             history = member.history;
             history.decide_on_fork(launch == Launch::Force, member.membership.members().count());
         }
+        self.record_launch(&history)?;
         let core = match launch {
             Launch::Found(new) => {
                 history.stamp = official::founding_stamp();
@@ -131,6 +133,24 @@ impl<V: Vfs> Start<V> {
             executor: wal.executor,
             background: wal.background,
         })
+    }
+
+    /// Uses up `--force-new-cluster`, and forgets a removal that the planner has found to be overruled.
+    fn record_launch(&self, history: &HistoryRecord) -> Result<(), Refusal> {
+        let HistoryFiles { vfs, member, .. } = &self.files;
+        if self.settings.forces_new_cluster {
+            if history.is_forking {
+                // This comes first, so that a start after a crash sees that the flag has not had its effect yet.
+                self.files.save_if_changed(history)?;
+            }
+            ForceRecord::mark_used(&self.files)?;
+        }
+        if self.disk.is_removed {
+            let state = member.join(STATE);
+            official::remove_file(vfs, &state.join(REMOVAL_MARKER))?;
+            official::sync_directory(vfs, &state)?;
+        }
+        Ok(())
     }
 
     /// Returns the state and the log after it, and marks the directory as ours. That must not happen before the WAL

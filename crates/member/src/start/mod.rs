@@ -11,9 +11,11 @@
 //!
 //! - A member whose directory shows earlier data, also data set aside, never founds an empty cluster. Nor does one whose
 //!   backup is seen to have the cluster's data.
+//! - A member that knows of its removal serves again only as a new member, or as the only one of a new history.
 //! - A step that fails ends the start. No decision depends on its error.
 
 mod facts;
+mod force_once;
 mod launch;
 mod peers;
 mod plan;
@@ -25,6 +27,7 @@ mod steps;
 mod tests;
 
 pub use facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
+pub use force_once::ForceRecord;
 pub use launch::{CoreParts, StartedMember};
 pub use peers::{NewMember, PeerAnswers, Question};
 pub use plan::{Launch, Preparation, Step, next_step};

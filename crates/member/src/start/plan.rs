@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use super::facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
+use super::force_once::ForceRecord;
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::refusal::Refusal;
-use crate::admission::{AdmissionStage, DataOrigin};
+use crate::admission::{AdmissionStage, DataOrigin, JoinFlags};
 use crate::cluster::{ClusterMember, SettingsConflict};
 use crate::history::HistoryStamp;
 use crate::official::UNFINISHED_RESTORE;
 use crate::recovery::RecoveryError;
 use crate::repair::{Defect, RepairError};
 use crate::restore::RestoreStage;
+use crate::stop::StopCause;
 
 /// What a starting member does next. The planner is asked again after all but the last three.
 #[derive(Clone, Debug)]
@@ -55,6 +57,10 @@ pub enum Preparation {
     IgnoreRestore,
     /// Forget an admission that the operator no longer wants.
     CancelAdmission,
+    /// Begin the admission of a removed member whose `--kvorum-rejoin-key` has changed.
+    BeginAdmission,
+    /// Let `--force-new-cluster` take effect again, because this start is without it.
+    ArmForce,
     /// Install the state that an interrupted repair has received, or remove it if it is incomplete.
     InstallRepair,
     /// Set our state aside, because etcd's files have been put in its place.
@@ -132,6 +138,10 @@ impl<'a> Planner<'a> {
         if self.contents.is_swapped {
             return Ok(Step::Prepare(Preparation::SetStateAside));
         }
+        // This comes before all refusals, which the flag may be the way out of.
+        if !self.settings.forces_new_cluster && self.disk.force != ForceRecord::Armed {
+            return Ok(Step::Prepare(Preparation::ArmForce));
+        }
         if let (Some(_), Some(wal)) = (&self.settings.recovery_token, &self.contents.missing_wal) {
             return Err(Refusal::NothingToRecover(wal.clone()));
         }
@@ -147,6 +157,12 @@ impl<'a> Planner<'a> {
                 Ok(Step::Prepare(Preparation::InstallRepair))
             }
             Data::Member(member) if self.is_needless_founder(member) => self.new_member(),
+            Data::Member(member) if self.stays_removed(member) => {
+                match self.join().applies_after(StopCause::Removed, member.origin) {
+                    true => Ok(Step::Prepare(Preparation::BeginAdmission)),
+                    false => Err(Refusal::Removed),
+                }
+            }
             Data::Member(member) => self.existing_member(member),
             Data::StateDamaged(damage) => match self.repair_obstacle() {
                 None => Ok(Step::Repair),
@@ -169,7 +185,7 @@ impl<'a> Planner<'a> {
         let cancel = Ok(Some(Step::Prepare(Preparation::CancelAdmission)));
         let record = match &self.disk.admission {
             Ok(None) => return Ok(None),
-            _ if !self.settings.join.joins && !self.settings.join.replaces_lost => return cancel,
+            _ if !self.join().joins && !self.join().replaces_lost => return cancel,
             Ok(Some(record)) => record,
             Err(refusal) => return Err(refusal.clone()),
         };
@@ -192,7 +208,7 @@ impl<'a> Planner<'a> {
     /// A member without data of its own founds a cluster, or joins one.
     fn new_member(&self) -> Result<Step, Refusal> {
         use Refusal::{AddedToExistingCluster, AlreadyBootstrapped, MembershipMismatch, MustJoin};
-        if self.settings.join.joins || self.disk.admission().is_some() {
+        if self.join().joins || self.disk.admission().is_some() {
             let (reason, is_empty) = (MustJoin, true);
             return Ok(Step::Apply { reason, is_empty });
         } else if self.settings.member.joins {
@@ -271,7 +287,7 @@ impl<'a> Planner<'a> {
         if self.has_valid_token() {
             return Ok(Step::Recover);
         }
-        let launch = match (self.settings.forces_new_cluster, &member.force_obstacle) {
+        let launch = match (self.settings.forces(self.disk), &member.force_obstacle) {
             (true, Some(obstacle)) => return Err(Refusal::Force(obstacle.clone())),
             (true, None) => Launch::Force,
             (false, _) => match self.check_with_peers(member)? {
@@ -322,8 +338,21 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Whether the member was removed, and is not the survivor of a recovery or a forced new cluster, now or before.
+    fn stays_removed(&self, member: &MemberData) -> bool {
+        let mut members = member.membership.members();
+        self.disk.is_removed
+            && members.any(|it| it.id() != member.history.owner.node)
+            && !self.settings.forces(self.disk)
+            && !self.has_valid_token()
+    }
+
+    fn join(&self) -> JoinFlags {
+        self.settings.join_flags(self.disk)
+    }
+
     fn may_apply(&self) -> bool {
-        self.settings.join.replaces_lost || self.disk.admission().is_some()
+        self.join().replaces_lost || self.disk.admission().is_some()
     }
 
     /// Whether the member has founded an empty cluster that has not got going, although it has had data before.
@@ -366,6 +395,11 @@ impl<'a> Planner<'a> {
                           the plan; remove the flag or make a new plan";
             warnings.push(("ignoring --kvorum-recover", reason.to_owned()));
         }
+        if settings.forces_new_cluster && !settings.forces(self.disk) {
+            let reason = "the last start had it too, and it takes effect only once; remove the flag; to force a new \
+                          cluster again, first start the member once without it";
+            warnings.push(("ignoring --force-new-cluster", reason.to_owned()));
+        }
         let strangers = self.answers.peers.iter().flat_map(PeerAnswers::strangers);
         for list in strangers.filter(|_| !settings.is_cluster_existing) {
             let message = "ignoring a peer of another cluster; if this member belongs to that one, check \
@@ -379,7 +413,7 @@ impl<'a> Planner<'a> {
             let message = "cannot repair this member's data from a peer; starting without a repair";
             warnings.push((message, format!("{}: {obstacle}", defect.cause())));
         }
-        if let (Some(conflict), false) = (self.conflict(member), settings.forces_new_cluster) {
+        if let (Some(conflict), false) = (self.conflict(member), settings.forces(self.disk)) {
             let message = "the settings contradict the data directory, which decides";
             warnings.push((message, conflict.to_string()));
         }

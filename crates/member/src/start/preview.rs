@@ -3,6 +3,7 @@
 use kvorum_storage::vfs::Vfs;
 
 use super::facts::Contents;
+use super::force_once::ForceRecord;
 use super::peers::Question;
 use super::plan::{Launch, Preparation, Step};
 use super::steps::Start;
@@ -31,6 +32,12 @@ impl<V: Vfs> Start<V> {
             Step::Prepare(P::CancelRestore) => "cancels an unfinished restore",
             Step::Prepare(P::IgnoreRestore) => &format!("ignores a used --kvorum-restore; {AGAIN}"),
             Step::Prepare(P::CancelAdmission) => "cancels an unfinished join",
+            Step::Prepare(P::BeginAdmission) => {
+                "has been removed, and has a new --kvorum-rejoin-key"
+            }
+            Step::Prepare(P::ArmForce) => {
+                "lets --force-new-cluster take effect again at a later start"
+            }
             Step::Prepare(P::InstallRepair) if self.disk.staged_repair == Some(false) => {
                 "discards the incomplete files of an interrupted repair"
             }
@@ -54,19 +61,22 @@ impl<V: Vfs> Start<V> {
 
     /// Changes the facts as `preparation` would, and no file. Returns false if its result cannot be foreseen.
     pub fn assume(&mut self, preparation: Preparation) -> bool {
-        let disk = &mut self.disk;
+        let (rejoin, disk) = (self.record_of_removed_member(), &mut self.disk);
         match (preparation, &mut disk.contents, &mut disk.restores) {
             (Preparation::CancelRestore, _, Ok(record)) => record.pending = None,
             (Preparation::IgnoreRestore, ..) => self.settings.restore = None,
             (Preparation::CancelAdmission, ..) => disk.admission = Ok(None),
+            (Preparation::BeginAdmission, ..) => disk.admission = Ok(rejoin),
+            (Preparation::ArmForce, ..) => disk.force = ForceRecord::Armed,
             (Preparation::InstallRepair, ..) => return disk.staged_repair.take() == Some(false),
             (Preparation::SetStateAside, Some(contents), _) => {
                 (contents.is_swapped, disk.admission) = (false, Ok(None));
                 (disk.is_copy, disk.defect, disk.staged_repair) = (false, None, None);
+                (disk.is_removed, disk.force) = (false, ForceRecord::Armed);
             }
             (Preparation::SetDataAside, contents, _) => {
                 contents.insert(Contents::default()).missing_wal = Some(self.files.wal.clone());
-                (disk.is_copy, disk.admission) = (false, Ok(None));
+                (disk.is_copy, disk.is_removed, disk.admission) = (false, false, Ok(None));
             }
             (Preparation::TakeOver, Some(contents), _) => {
                 (contents.has_etcd_database, disk.defect) = (false, None);

@@ -67,6 +67,13 @@ pub enum Refusal {
          clone, empty the directory; if the disk was rolled back or has lost writes, empty it and replace the member; to recover a lost cluster from it, first delete member/state/is-a-copy"
     )]
     Copy,
+    /// An earlier process has learned of the member's removal. With other removed members it could form the old cluster.
+    #[error(
+        "the member has been permanently removed from the cluster; to use this host again, move its data aside and add \
+         it as a new member; `etcdutl snapshot save FILE --data-dir DIR` saves that data; if a forced or recovered \
+         member has removed this one by mistake, stop that member, and delete member/state/removed here"
+    )]
+    Removed,
     /// The checkpoint cannot be opened, and no peer has replaced it.
     #[error("{0}; cannot repair it from a peer")]
     Unrepaired(Arc<ConversionError>, #[source] Arc<RepairError>),

@@ -9,11 +9,12 @@ use kvorum_storage::wal::{self, OpenWal, WalError};
 use tracing::{info, warn};
 
 use super::facts::{Answers, BackupAnswer, Data, DiskFacts, MemberData, StartSettings};
+use super::force_once::ForceRecord;
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::plan::{Launch, Planner, Preparation, Step, next_step};
 use super::read_data::DataReader;
 use super::refusal::Refusal;
-use crate::admission::{ARCHIVE_PREFIX, AdmissionRecord, Applicant, OldData};
+use crate::admission::{ARCHIVE_PREFIX, AdmissionRecord, AdmissionStage, Applicant, OldData};
 use crate::checkpoint::{LoadedCheckpoint, VerifiedCheckpoint};
 use crate::cluster::ClusterMember;
 use crate::history::{self, HistoryFiles, HistoryRecord};
@@ -179,7 +180,7 @@ impl<V: Vfs> Start<V> {
             true => OldData::Empty,
             false => OldData::Present(self.files.load()?.best()),
         };
-        let (flags, record) = (self.settings.join, self.disk.admission());
+        let (flags, record) = (self.settings.join_flags(&self.disk), self.disk.admission());
         Ok(Applicant::new(flags, member, token, record, data))
     }
 
@@ -251,6 +252,23 @@ impl<V: Vfs> Start<V> {
                 self.disk.admission = Ok(None);
                 return Ok(());
             }
+            Preparation::BeginAdmission => {
+                let record = self.record_of_removed_member();
+                let saved = self
+                    .files
+                    .save_admission(&record.expect("only a member rejoins"));
+                saved.map_err(|error| Refusal::admission_files(&self.files.member, error))?;
+                self.assume(preparation);
+                return Ok(());
+            }
+            Preparation::ArmForce => {
+                ForceRecord::arm(&self.files)?;
+                info!(
+                    "this start is without --force-new-cluster, so that flag will take effect if it is set again"
+                );
+                self.assume(preparation);
+                return Ok(());
+            }
             Preparation::InstallRepair => {
                 let wal = self.take_wal();
                 self.install_repair(wal)?;
@@ -265,6 +283,16 @@ impl<V: Vfs> Start<V> {
             Preparation::TakeOver => return self.take_over(),
         }
         self.reread()
+    }
+
+    /// The record with which the member in the directory asks to join again.
+    pub(super) fn record_of_removed_member(&self) -> Option<AdmissionRecord> {
+        let (member, reason) = (self.member()?, Refusal::Removed.to_string());
+        Some(AdmissionRecord {
+            cluster: member.history.owner.cluster.0,
+            members: member.membership.members().cloned().collect(),
+            stage: AdmissionStage::Stopped { reason },
+        })
     }
 
     fn install_repair(&self, wal: OpenWal<V>) -> Result<(), Refusal> {
@@ -303,6 +331,8 @@ impl<V: Vfs> Start<V> {
             self.files.clear_admission()
         };
         forget().map_err(self.failed("set the old data aside in"))?;
+        // The flag is meant for the data that has been put here.
+        ForceRecord::arm(&self.files)?;
         let archive = member.join(self.unused_archive_name("by-swap")?);
         official::rename(vfs, &member.join(STATE), &archive)?;
         warn!(directories = ?[archive], "moved the old data aside, because member/snap and the WAL were replaced; delete it once the cluster is healthy");

@@ -48,7 +48,7 @@ impl Admission {
         context.metrics.admission_pending.set(is_pending.into());
         Self {
             rejoin_key: context.config.kvorum_rejoin_key.clone(),
-            flags: start.settings.join,
+            flags: start.settings.join_flags(&start.disk),
             files: start.files.clone(),
             record,
             origin: start.origin(launch),

@@ -86,6 +86,15 @@ pub enum MemberStartError {
     Interrupted,
 }
 
+impl MemberStartError {
+    /// Whether the member does not start because it has been removed from its cluster, which is no failure.
+    #[must_use]
+    pub fn is_removal(error: &(dyn std::error::Error + 'static)) -> bool {
+        matches!(error.downcast_ref(), Some(Self::Removed))
+            || matches!(error.downcast_ref(), Some(Refusal::Removed))
+    }
+}
+
 /// The surroundings of a member that is starting.
 pub struct StartContext<'a> {
     /// The member's flags.
@@ -137,6 +146,8 @@ pub struct BootstrappedMember {
     pub(crate) request_ids: RequestIdGenerator,
     /// The history that a recovery has just left.
     pub recovered_from: Option<HistoryRecord>,
+    /// Whether this start has forced a new cluster.
+    pub is_forced: bool,
     /// The record of a member on trial.
     pub trial: Option<TrialRecord>,
     /// When joining, the peers to contact until the membership is known from the log.
@@ -166,7 +177,7 @@ pub fn launch(
     launch: Launch,
 ) -> Result<BootstrappedMember, Refusal> {
     let (mut request_ids, recovered_from) = (None, start.recovered_from);
-    let files = start.files.clone();
+    let (files, is_forced) = (start.files.clone(), launch == Launch::Force);
     let state = StateJobExecutor::new(files.state_directory()).with_history(files.clone());
     let started = start.launch(launch, settings::wal_options(config), |member| CoreParts {
         raft: settings::consensus_config(config, member),
@@ -180,7 +191,7 @@ pub fn launch(
     })?;
     let (mut core, owner) = (started.core, started.history.owner);
     files.save_if_changed(&started.history)?;
-    core.set_history(started.history);
+    core.set_history(started.history, files.load_start_marks());
     let urls = advertised_peer_urls(config);
     let needs_records = core.require_peer_records(&config.name, &urls);
     let own = ClusterMember::new(owner.node, urls, false).with_name(&config.name);
@@ -193,6 +204,7 @@ pub fn launch(
         },
         request_ids: request_ids.expect("a launch asks for them"),
         recovered_from,
+        is_forced,
         trial: None,
         initial_peers: peers.map(|it| (it.id(), it.peer_urls)).collect(),
         first_start: needs_records.then_some(own),

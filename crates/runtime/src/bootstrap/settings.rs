@@ -35,19 +35,18 @@ pub fn begin(
 ) -> Result<Start<OsVfs>, Refusal> {
     let has_new_key = files.is_new_key(&config.kvorum_rejoin_key);
     let has_new_key = has_new_key.map_err(|it| Refusal::admission_files(&files.member, it))?;
-    let is_forced = config.force_new_cluster;
     let settings = StartSettings {
         member: configured_member(config),
         peer_urls: configured_peer_urls(config),
         discovers_peers: !config.discovery.srv.is_empty(),
         is_cluster_existing: config.initial_cluster_state == "existing",
         join: JoinFlags {
-            joins: !config.kvorum_join.is_empty() && !is_forced,
-            replaces_lost: config.kvorum_replace_lost && !is_forced,
+            joins: !config.kvorum_join.is_empty(),
+            replaces_lost: config.kvorum_replace_lost,
             serves_as_learner: config.kvorum_serve_as_learner,
             has_new_key,
         },
-        forces_new_cluster: is_forced,
+        forces_new_cluster: config.force_new_cluster,
         repairs: config.kvorum_repair,
         recovery_token: Some(config.kvorum_recover.clone()).filter(|it| !it.is_empty()),
         restore,

@@ -9,7 +9,9 @@ use kvorum_member::checkpoint::StateJobExecutor;
 use kvorum_member::cluster::PeerRoutes;
 use kvorum_member::consensus::{LEADER_PRIORITY_DEFAULT, RaftConfig};
 use kvorum_member::lease::LeaseDeadlines;
-use kvorum_member::start::{CoreParts, Launch, PeerAnswers, Preparation, Question, Start, Step};
+use kvorum_member::start::{
+    CoreParts, Launch, PeerAnswers, Preparation, Question, Refusal, Start, Step,
+};
 use kvorum_proto::ids::{MemberId, RequestId};
 use kvorum_storage::wal::{self, WalOptions};
 
@@ -158,6 +160,8 @@ impl Site {
             Step::Launch(launch) => return Ok(Progress::Launch(launch)),
             Step::Refuse(refusal) => {
                 self.count_refusal(&refusal);
+                // A removed member exits with status 0, which is final.
+                self.hosts[index].is_enabled &= !matches!(refusal, Refusal::Removed);
                 return Err(refusal.into());
             }
         }
@@ -169,19 +173,20 @@ impl Site {
         let (files, origin) = (start.files.clone(), start.origin(&launch));
         let state =
             StateJobExecutor::new(start.files.state_directory()).with_history(files.clone());
+        let join = start.settings.join_flags(&start.disk);
         let is_forced = launch == Launch::Force;
         let started = start.launch(launch, wal_options(), |id| self.core_parts(index, id))?;
         let (host, mut core, history) = (&mut self.hosts[index], started.core, started.history);
         if !host.settings.is_old_release {
             files.save_if_changed(&history)?;
-            core.set_history(history);
+            core.set_history(history, files.load_start_marks());
         }
         core.require_peer_records("", &[]);
         let (owner, is_comparing) = (history.owner, core.require_history_check());
         let peers = started.peers.into_iter().map(|it| (it.id(), it.peer_urls));
         host.process = Some(Process::new(
             core,
-            (owner, origin),
+            (owner, origin, join),
             PeerRoutes::new(owner.node, peers.collect()),
             (started.executor, started.background, state),
             (self.ticks, is_comparing),

@@ -41,6 +41,10 @@ pub(super) struct Volume {
     pub(super) has_set_data_aside: bool,
     /// It has found that the others have restored without it, and has not started since.
     pub(super) is_left_out: bool,
+    /// It was copied from another volume.
+    pub(super) is_copy: bool,
+    /// Its member has stopped because it was removed.
+    pub(super) knows_removal: bool,
 }
 
 #[derive(Clone)]
@@ -58,6 +62,8 @@ impl Volume {
             truth: None,
             staged: None,
             is_left_out: false,
+            is_copy: false,
+            knows_removal: false,
             restored: None,
             has_set_data_aside: false,
         }
@@ -68,12 +74,14 @@ impl Volume {
             disk: self.disk.deep_copy(),
             staged: self.staged.clone(),
             restored: self.restored.clone(),
+            is_copy: true,
             ..*self
         }
     }
 
     /// Notes that its member sets the data aside.
     pub(super) fn give_up_data(&mut self) {
+        self.knows_removal = false;
         self.has_set_data_aside |= self.truth.take().is_some() | self.restored.take().is_some();
     }
 
@@ -125,6 +133,8 @@ pub(super) struct Host {
     /// The last tick at which the host ran with nothing but the founding entries.
     pub(super) ran_empty_at: Option<u64>,
     pub(super) refused_tokens: Vec<RecoveryToken>,
+    /// `--force-new-cluster` has had its effect, and has been set ever since.
+    pub(super) has_used_force: bool,
 }
 
 impl Host {
@@ -142,6 +152,7 @@ impl Host {
             cut_off_until: 0,
             ran_empty_at: None,
             refused_tokens: Vec::new(),
+            has_used_force: false,
         }
     }
 
@@ -161,11 +172,10 @@ impl Host {
         }
     }
 
-    pub(super) fn join_flags(&self) -> JoinFlags {
-        let is_rescue = self.settings.forces_new_cluster;
+    fn join_flags(&self) -> JoinFlags {
         JoinFlags {
-            joins: !self.settings.join.is_empty() && !is_rescue,
-            replaces_lost: self.settings.replaces_lost && !is_rescue,
+            joins: !self.settings.join.is_empty(),
+            replaces_lost: self.settings.replaces_lost,
             serves_as_learner: self.settings.is_replica,
             ..JoinFlags::default()
         }

@@ -10,6 +10,7 @@ mod checks;
 mod host;
 mod joining;
 mod network;
+mod old_disks;
 mod operator;
 mod priorities;
 mod process;
@@ -207,6 +208,7 @@ impl Site {
                 Cause::OtherHistory | Cause::Repair | Cause::Restore => self.has_made_mistakes,
                 // Hosts are wiped during upgrades too.
                 Cause::Replacement => true,
+                Cause::OldCopy => self.hosts[index].mounted.is_copy,
                 Cause::OldLeader => self.priorities.cut_links.iter().any(|it| it.0 == index),
                 _ => false,
             };

@@ -46,6 +46,8 @@ const MISTAKES: &[(&str, Mistake)] = &[
     ("preferred leaders", Site::prefer_a_leader),
     ("replicas added", Site::fail_over_to_a_replica),
     ("clones", Site::clone_host),
+    ("single disks put back", Site::put_back_one_disk),
+    ("all disks put back", Site::put_back_all_disks),
     ("stale join addresses", Site::join_with_stale_address),
 ];
 
@@ -302,6 +304,9 @@ impl Site {
         }
         self.hosts[index].settings.forces_new_cluster = false;
         if self.hosts[index].process.is_some() {
+            if has_history && self.random.chance(1, 2) {
+                self.restart_with_force_left_set(index);
+            }
             self.run_for_random(5, 10);
         }
     }

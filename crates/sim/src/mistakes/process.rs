@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kvorum_member::admission::{AdmissionRecord, AdmissionStage, DataOrigin};
+use kvorum_member::admission::{AdmissionRecord, AdmissionStage, DataOrigin, JoinFlags};
 use kvorum_member::apply::{AppliedEntry, ApplyEffect, ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::checkpoint::{CheckpointPolicy, StateJob, StateJobExecutor};
@@ -45,6 +45,7 @@ pub(super) struct Process {
     pub(super) is_comparing: bool,
     pub(super) is_installing_snapshot: bool,
     pub(super) origin: DataOrigin,
+    join: JoinFlags,
     executors: Executors,
     wal_jobs: VecDeque<WalJob>,
     state_jobs: VecDeque<StateJob>,
@@ -59,7 +60,7 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn new(
         mut core: Core,
-        (owner, origin): (WalMetadata, DataOrigin),
+        (owner, origin, join): (WalMetadata, DataOrigin, JoinFlags),
         routes: PeerRoutes,
         executors: Executors,
         (started_at, is_comparing): (u64, bool),
@@ -79,6 +80,7 @@ impl Process {
             is_comparing,
             is_installing_snapshot: false,
             origin,
+            join,
             executors,
             wal_jobs: VecDeque::new(),
             state_jobs: VecDeque::new(),
@@ -331,9 +333,14 @@ impl Site {
     fn exit(&mut self, index: HostIndex, cause: StopCause) {
         self.note(|| format!("host {index} exits: {cause:?}"));
         self.check_stop(index, cause);
-        let host = &self.hosts[index];
-        let process = host.process.as_ref().expect("it has just stopped");
-        let applies = host.join_flags().applies_after(cause, process.origin);
+        let host = &mut self.hosts[index];
+        let process = host.process.as_mut().expect("it has just stopped");
+        if cause == StopCause::Removed {
+            // The server runs on for a second, which is enough for its disk.
+            process.run_disk_jobs(false, true);
+            host.mounted.knows_removal = !process.core.is_first_start();
+        }
+        let applies = process.join.applies_after(cause, process.origin);
         if applies {
             let record = AdmissionRecord {
                 cluster: process.owner.cluster.0,

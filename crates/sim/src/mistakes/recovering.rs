@@ -140,6 +140,7 @@ impl Site {
     /// Notes that an operator has started a new history on the host, and given up the writes that it lacks.
     pub(super) fn fork_truth(&mut self, index: HostIndex) {
         let timeline = self.next_serial();
+        self.hosts[index].mounted.knows_removal = false;
         let truth = &mut self.hosts[index].mounted.truth;
         let founding = truth.map_or(timeline, |it| it.founding);
         *truth = Some(super::host::Truth { founding, timeline });

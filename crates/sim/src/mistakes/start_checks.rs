@@ -27,6 +27,7 @@ impl Site {
     pub(super) fn count_refusal(&mut self, refusal: &Refusal) {
         self.count(match refusal {
             Refusal::Copy => "starts refused on a copy",
+            Refusal::Removed => "starts refused after a removal",
             Refusal::EarlierData(_) => "starts refused for earlier data",
             Refusal::FounderRunsAlone(_) => "starts refused for a founder that runs alone",
             Refusal::Settings(_) => "starts refused for contradicting settings",
@@ -35,6 +36,7 @@ impl Site {
     }
 
     pub(super) fn check_launch(&mut self, index: HostIndex, launch: &Launch) {
+        let has_used_force = self.hosts[index].has_used_force;
         let volume = &mut self.hosts[index].mounted;
         volume.is_left_out = false;
         let has_had_data =
@@ -45,6 +47,14 @@ impl Site {
                 format!("host {index} does"),
             ),
             Launch::Found(_) | Launch::Join(_) => {}
+            Launch::Force if has_used_force => self.violate(
+                "--force-new-cluster must work only once",
+                format!("host {index} forces again"),
+            ),
+            Launch::Restart if volume.knows_removal => self.violate(
+                "a member that knows of its removal must not run again",
+                format!("host {index} restarts"),
+            ),
             Launch::Restart | Launch::Force => self.check_restored_data(index),
         }
     }

@@ -57,7 +57,8 @@ impl Simulation {
                     || node.disk.fault_counts().failed_reads > 0
                     || node.disk.is_crashed()
             }
-            Cause::IgnoredSyncs => node.disk.ignores_syncs(),
+            Cause::FailedDisk => node.disk.is_crashed() || node.disk.fault_counts().full > 0,
+            Cause::IgnoredSyncs | Cause::OldCopy => node.disk.ignores_syncs(),
             Cause::OtherHistory => self.history.recovered_at.is_some(),
             Cause::OldLeader => self.config.drill == Some(FaultDrill::Replicas),
             // The bucket fails at random throughout such a run.

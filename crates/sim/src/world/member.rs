@@ -633,6 +633,8 @@ fn describe_checkpoint_job(job: &checkpoint::StateJob) -> String {
             format!("write the manifest at index {}", manifest.index)
         }
         checkpoint::StateJob::History(record) => format!("save the history {}", record.stamp),
+        checkpoint::StateJob::StartMarks(it) => format!("save the marks {:?}", it.marks),
+        checkpoint::StateJob::Removal => "record the removal".to_owned(),
         checkpoint::StateJob::Hashes(_) => "save the hashes".to_owned(),
         checkpoint::StateJob::AdoptSnapshot => "adopt the received snapshot".to_owned(),
     }

@@ -262,7 +262,7 @@ impl MemberProcess {
             _ => Core::restore(config, recovered, Vec::new(), log, apply, lease),
         };
         let mut core = core.map_err(|error| ProcessStartError::Restore(error.to_string()))?;
-        core.set_history(history);
+        core.set_history(history, files.load_start_marks());
         core.set_checkpoint_policy(start.mix.state.policy);
         core.set_flush_threshold_bytes(start.mix.state.segment_bytes);
         core.set_compaction_step_records(start.mix.compact_step);

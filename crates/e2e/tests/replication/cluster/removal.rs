@@ -1,6 +1,13 @@
 //! What a member does when it is removed.
 
+use std::process::Command;
+
 use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::peers::kvorum_etcdutl_binary;
+use kvorum_e2e::process::run_to_completion;
+
+use crate::faults::lost_quorum::{last_word, plan_on};
+use crate::joining::{TIMEOUT, expect_exit};
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
 
 #[test]
@@ -49,5 +56,49 @@ fn members_that_hear_of_their_removal_elect_no_leader() {
         let log = cluster.log_lines(member)[earlier..].join("\n");
         assert_eq!(log.matches("permanently removed").count(), 3, "{log}");
         assert!(!log.contains("elected leader"), "{log}");
+    }
+}
+
+/// Guards against removed members that form the old cluster while the survivor is down.
+#[test]
+fn removed_members_stay_out_and_their_data_stays_available() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    cluster.put("owner", "old");
+    cluster.wait_for_equal_hashes();
+    (0..3).for_each(|member| _ = cluster.terminate(member));
+    cluster.add_flags(0, &["--force-new-cluster"]);
+    cluster.restart(0);
+    for is_survivor_up in [true, false] {
+        (1..3).for_each(|member| cluster.launch(member));
+        (1..3).for_each(|member| expect_exit(&mut cluster, member, 0, "permanently removed"));
+        if is_survivor_up {
+            cluster.kill(0);
+        }
+    }
+
+    let mut save = Command::new(kvorum_etcdutl_binary());
+    save.args(["snapshot", "save"])
+        .arg(cluster.folder().join("old.db"));
+    save.arg("--data-dir").arg(cluster.data_directory(1));
+    let saved = run_to_completion(&mut save, "", TIMEOUT);
+    assert_eq!(saved.code, Some(0), "{saved:?}");
+    let (_, plan) = plan_on(&mut cluster, 1);
+    for (member, flag) in [(1, last_word(&plan)), (2, "--force-new-cluster")] {
+        cluster.add_flags(member, &[flag]);
+        // The second start shows that the removal is forgotten.
+        for _ in 0..2 {
+            cluster.restart(member);
+            let read = cluster.etcdctl_ok_on(member, &["get", "owner", "--print-value-only"]);
+            assert_eq!(read, "old\n", "{flag}");
+        }
+        assert!(
+            !cluster
+                .data_directory(member)
+                .join("member/state/removed")
+                .exists()
+        );
+        cluster.kill(member);
     }
 }

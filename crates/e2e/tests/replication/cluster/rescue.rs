@@ -126,6 +126,37 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
+/// Guards against a flag that throws out the healthy majority at each restart, and with it acknowledged writes.
+#[test]
+fn force_new_cluster_works_once_until_a_start_without_it() {
+    let kvorum = ServerUnderTest::Kvorum;
+    let Some(mut cluster) = TestCluster::start(&[kvorum], &[]) else {
+        return;
+    };
+    cluster.replace_flags(0, &["--force-new-cluster"]);
+    cluster.restart(0);
+    let first = add_and_start_member(&mut cluster, kvorum, &[0]);
+    let second = add_and_start_member(&mut cluster, kvorum, &[0, first]);
+    cluster.terminate(0);
+    cluster.put("order", "paid");
+    cluster.restart(0);
+    assert!(cluster.wait_for_log_line(0, "ignoring --force-new-cluster", TIMEOUT));
+    let read = cluster.etcdctl_ok_on(0, &["get", "order", "--print-value-only"]);
+    assert_eq!((read.as_str(), member_count(&cluster)), ("paid\n", 3));
+
+    // The start that arms the flag needs no quorum.
+    [first, second, 0]
+        .into_iter()
+        .for_each(|it| cluster.kill(it));
+    cluster.replace_flags(0, &[]);
+    cluster.launch(0);
+    assert!(cluster.wait_for_log_line(0, "will take effect if it is set again", TIMEOUT));
+    cluster.kill(0);
+    launch_with_force_new_cluster(&mut cluster, 0);
+    cluster.wait_ready(0);
+    assert_eq!(member_count(&cluster), 1);
+}
+
 #[test]
 fn force_new_cluster_is_crash_safe() {
     warnings::allow(causes::OPEN_DIRECTORY);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const REPLACE_LOST: &str = "--kvorum-replace-lost";
 const FINISHED: &str = "finished joining the cluster";
 

@@ -212,7 +212,8 @@ impl Consensus {
             // A probe is a heartbeat only in form. The rules below would take its sender for a leader.
             return self.on_link_probe(message);
         }
-        if !self.enforce_replica_rules(&message) {
+        if self.take_start_report(&message, sender_history) || !self.enforce_replica_rules(&message)
+        {
             return;
         }
         let is_append = message.msg_type == MessageType::MsgAppend;
@@ -225,6 +226,7 @@ impl Consensus {
         }
         if !self.enforce_first_start_rules(&message, sender_history)
             || self.detect_lost_entries(&message)
+            || !self.enforce_old_copy_rules(&message, sender_history)
             || self.halt_if_history_conflicts(&message)
             || self.halt_if_leading_other_history(&message, sender_history)
             || self.halt_if_founded_again(&message, sender_history)

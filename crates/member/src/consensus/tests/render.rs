@@ -51,6 +51,7 @@ fn flush_commit_line(text: &mut String, member: u64, committed: &mut Vec<raftpb:
 fn format_output(output: &ConsensusOutput) -> String {
     match output {
         ConsensusOutput::SaveHistory(record) => format!("save history {}", record.stamp),
+        ConsensusOutput::SaveStartMarks(it) => format!("save marks {:?}", it.marks),
         ConsensusOutput::ReadLog(read) => format!("read the WAL from {}", read.1.first.0),
         ConsensusOutput::Shortage(notice) => format!("{notice:?}"),
         ConsensusOutput::OtherHistory => "other history".to_owned(),

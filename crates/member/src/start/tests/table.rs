@@ -24,7 +24,8 @@ use crate::restore::{
     RestoreTerms,
 };
 use crate::start::{
-    Contents, Data, DiskFacts, Launch, MemberData, Preparation, Refusal, Start, StartSettings, Step,
+    Contents, Data, DiskFacts, ForceRecord, Launch, MemberData, Preparation, Refusal, Start,
+    StartSettings, Step,
 };
 
 type Named<T> = (&'static str, T);
@@ -72,6 +73,18 @@ const DISKS: &[Named<ChangeDisk>] = &[
         (contents.is_swapped, disk.is_copy) = (true, true);
     }),
     ("copy", |disk, _| disk.is_copy = true),
+    ("removed", |disk, _| disk.is_removed = true),
+    ("removed, then recovered", |disk, contents| {
+        disk.is_removed = true;
+        member(contents).membership = membership(&[founder("b")]);
+    }),
+    ("removed, force used", |disk, _| {
+        (disk.is_removed, disk.force) = (true, ForceRecord::Used);
+    }),
+    ("force used", |disk, _| disk.force = ForceRecord::Used),
+    ("force interrupted", |disk, _| {
+        disk.force = ForceRecord::Unfinished;
+    }),
     ("damage recorded", |disk, _| {
         disk.defect = Some(Defect::Damage);
     }),
@@ -161,10 +174,7 @@ const SETTINGS: &[Named<ChangeSettings>] = &[
     ("join", |it| (it.member.joins, it.join.joins) = (true, true)),
     ("replace", |it| it.join.replaces_lost = true),
     ("no repair", |it| it.repairs = false),
-    ("force", |it| {
-        it.forces_new_cluster = true;
-        (it.join.joins, it.join.replaces_lost) = (false, false);
-    }),
+    ("force", |it| it.forces_new_cluster = true),
     ("token", |it| {
         it.recovery_token = Some(token().to_string().to_uppercase());
     }),
@@ -481,6 +491,23 @@ fn founder_is_not_refused_for_a_chain_that_its_peers_have_just_begun() {
 }
 
 #[test]
+fn removed_member_applies_only_with_a_new_rejoin_key() {
+    let outcome = |change: ChangeSettings| {
+        let (_, steps) = plan(
+            |disk, _| disk.is_removed = true,
+            &[SETTINGS[2].1, change],
+            &[],
+        );
+        Vec::from_iter(steps.iter().map(name)).join("+")
+    };
+    assert_eq!(outcome(|_| {}), "!Removed");
+    assert_eq!(
+        outcome(|it| it.join.has_new_key = true),
+        "BeginAdmission+Replace"
+    );
+}
+
+#[test]
 fn no_combination_of_settings_breaks_an_invariant() {
     for chosen in 0..1 << (SETTINGS.len() - 1) {
         let settings = SETTINGS[1..]
@@ -509,6 +536,10 @@ fn is_safe(facts: &DiskFacts, steps: &[Step], peers: &str) -> bool {
     };
     steps.iter().all(|step| match step {
         Step::Launch(Launch::Found(_)) => is_blank && facts.earlier_data.is_none(),
+        Step::Launch(Launch::Force) if facts.force == ForceRecord::Used => false,
+        Step::Launch(Launch::Restart) if facts.is_removed => {
+            matches!(&contents.data, Data::Member(it) if it.membership.members().count() == 1)
+        }
         Step::Launch(Launch::Restart | Launch::Force) | Step::Recover => {
             let is_founding_again =
                 origin == Some(DataOrigin::Founding) && facts.earlier_data.is_some();

@@ -54,6 +54,8 @@ const MUTATIONS: &[Mutation] = &[
     Mutation::Swap(Template::RestoredByUs(3)),
     Mutation::Write("snap/db", "This file is not a database, and a copy of it is not a backup.\n"),
     Mutation::Write("state/is-a-copy", ""),
+    Mutation::Write("state/removed", ""),
+    Mutation::Write("forced", ""),
     Mutation::Write("state/damaged", ""),
     Mutation::Write("state/diverged-7", ""),
     Mutation::Write("state/format", "kvorum-state 99\n"),
