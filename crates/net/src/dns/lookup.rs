@@ -12,9 +12,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 use super::configuration::ResolverConfig;
-use super::message::{
-    A, AAAA, DnsError, DnsQuery, UDP_BYTES_MAX, is_truncated, parse_ip_address, parse_records,
-};
+use super::message::{A, AAAA, DnsError, DnsQuery, is_truncated, parse_ip_address, parse_records};
 
 /// Round-robin counter that picks the first name server for the `rotate` option.
 static NEXT_SERVER: AtomicUsize = AtomicUsize::new(0);
@@ -129,7 +127,8 @@ async fn query_over_udp(server: SocketAddr, query: &DnsQuery) -> io::Result<Vec<
     // A connected socket only receives datagrams from this server.
     socket.connect(server).await?;
     socket.send(query.bytes()).await?;
-    let mut response = vec![0; UDP_BYTES_MAX.into()];
+    // Some servers send more than the query advertises, and do not mark it as truncated. This holds any datagram.
+    let mut response = vec![0; u16::MAX.into()];
     loop {
         let length = socket.recv(&mut response).await?;
         // Ignore DNS responses that do not match the query: they may be spoofed, and the real response can

@@ -15,8 +15,8 @@ pub(super) const SRV: u16 = 33;
 const OPT: u16 = 41;
 const CLASS_IN: u16 = 1;
 const HEADER_BYTES: usize = 12;
-/// Largest UDP response that avoids IP fragmentation.
-pub(super) const UDP_BYTES_MAX: u16 = 1232;
+/// The size that queries advertise: the largest UDP response that avoids IP fragmentation.
+const UDP_BYTES_ADVERTISED: u16 = 1232;
 /// Limit on labels and compression pointers per name, to stop pointer loops.
 const JUMPS_MAX: usize = 64;
 
@@ -75,7 +75,7 @@ impl DnsQuery {
         let end = bytes.len();
         // OPT record: root name, type, maximum response size, no options.
         bytes.push(0);
-        for number in [OPT, UDP_BYTES_MAX, 0, 0, 0] {
+        for number in [OPT, UDP_BYTES_ADVERTISED, 0, 0, 0] {
             bytes.extend(number.to_be_bytes());
         }
         Some(Self {
@@ -114,36 +114,78 @@ pub(super) fn parse_records<T>(
     let malformed = || DnsError::Other("cannot unmarshal DNS message".to_owned());
     let number = |at: usize| read_u16(response, at);
     let flags = number(2).ok_or_else(malformed)?;
-    match flags & 0xf {
+    match read_extended_code(response).unwrap_or(0) << 4 | flags & 0xf {
         0 => {}
         3 => return Err(DnsError::NoSuchHost),
         _ => return Err(DnsError::Other("server misbehaving".to_owned())),
     }
-    let questions = number(4).ok_or_else(malformed)?;
     let answers = number(6).ok_or_else(malformed)?;
     if answers == 0 && flags & AUTHORITATIVE_OR_RECURSIVE == 0 && number(10) == Some(0) {
         return Err(DnsError::Other("lame referral".to_owned()));
     }
-    let mut at = HEADER_BYTES;
-    for _ in 0..questions {
-        at = skip_name(response, at).ok_or_else(malformed)? + 4;
-    }
+    let mut at = skip_questions(response).ok_or_else(malformed)?;
     let mut records = Vec::new();
     for _ in 0..answers {
-        // Type, class, TTL and length precede a DNS record's data.
-        let fixed = skip_name(response, at).ok_or_else(malformed)?;
-        let found = number(fixed).ok_or_else(malformed)?;
-        let length = number(fixed + 8).ok_or_else(malformed)?;
-        let data = fixed + 10;
-        at = data + usize::from(length);
-        if found == kind {
-            records.push(read(response, data).ok_or_else(malformed)?);
+        let header = RecordHeader::parse_at(response, at).ok_or_else(malformed)?;
+        at = header.end;
+        if header.kind == kind {
+            records.push(read(response, header.data).ok_or_else(malformed)?);
         }
     }
     if records.is_empty() {
         return Err(DnsError::NoSuchHost);
     }
     Ok(records)
+}
+
+/// The fields that precede the data of a DNS record.
+struct RecordHeader {
+    kind: u16,
+    /// In an OPT record, this byte has the upper bits of the response code.
+    first_ttl_byte: u8,
+    /// The offset of the record's data.
+    data: usize,
+    /// The offset of the next record.
+    end: usize,
+}
+
+impl RecordHeader {
+    fn parse_at(response: &[u8], start: usize) -> Option<Self> {
+        // The name is followed by the type, the class, the TTL and the length.
+        let fixed = skip_name(response, start)?;
+        let data = fixed + 10;
+        Some(Self {
+            kind: read_u16(response, fixed)?,
+            first_ttl_byte: *response.get(fixed + 4)?,
+            data,
+            end: data + usize::from(read_u16(response, fixed + 8)?),
+        })
+    }
+}
+
+/// Returns the upper eight bits of the response code, if the response has a readable OPT record. A server that reports
+/// a code such as BADVERS (16) or BADMODE (19) leaves "no error" or "no such name" in the header.
+fn read_extended_code(response: &[u8]) -> Option<u16> {
+    let mut at = skip_questions(response)?;
+    // The answers and the authorities come before the additional records.
+    for count_offset in [6, 8] {
+        for _ in 0..read_u16(response, count_offset)? {
+            at = RecordHeader::parse_at(response, at)?.end;
+        }
+    }
+    for _ in 0..read_u16(response, 10)? {
+        let header = RecordHeader::parse_at(response, at)?;
+        if header.kind == OPT {
+            return Some(header.first_ttl_byte.into());
+        }
+        at = header.end;
+    }
+    None
+}
+
+/// Returns the offset of the first record.
+fn skip_questions(response: &[u8]) -> Option<usize> {
+    (0..read_u16(response, 4)?).try_fold(HEADER_BYTES, |at, _| Some(skip_name(response, at)? + 4))
 }
 
 /// Parses the data of an A or AAAA record, which follows its length.
@@ -231,6 +273,35 @@ pub(super) mod tests {
             bytes.push(0);
         }
         bytes
+    }
+
+    /// Appends an OPT record, and gives `response` a response code of up to twelve bits.
+    pub(in super::super) fn with_code(mut response: Vec<u8>, code: u16) -> Vec<u8> {
+        response[3] = 0x80 | (code & 0xf) as u8;
+        response[11] += 1;
+        response.push(0);
+        for number in [OPT, UDP_BYTES_ADVERTISED, code >> 4 << 8, 0, 0] {
+            response.extend(number.to_be_bytes());
+        }
+        response
+    }
+
+    #[test]
+    fn extended_code_is_found_behind_records_of_each_section() {
+        let records = [(1, 1, 1, "a"); 3];
+        let mut response = srv_response(sample_query().bytes(), &records);
+        // One record each counts as an answer, an authority and an additional record.
+        response[6..12].copy_from_slice(&[0, 1, 0, 1, 0, 1]);
+        let count = |code| {
+            parse_records(&with_code(response.clone(), code), SRV, SrvRecord::parse_at)
+                .map(|records| records.len())
+        };
+        assert_eq!(count(0), Ok(1));
+        assert_eq!(count(3), Err(DnsError::NoSuchHost));
+        for code in 16..4096 {
+            let misbehaving = DnsError::Other("server misbehaving".to_owned());
+            assert_eq!(count(code), Err(misbehaving), "{code}");
+        }
     }
 
     fn sample_query() -> DnsQuery {

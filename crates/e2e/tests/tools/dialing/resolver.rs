@@ -221,7 +221,7 @@ fn respond(server: &str, protocol: &str, query: &[u8]) -> Vec<u8> {
         .concat()
     };
     let (mut owner, mut records) = (QUESTION, Vec::new());
-    match random.u16(..14) {
+    match random.u16(..16) {
         error_code @ 1..=5 => return response(SUCCESS | error_code, &[]),
         6 => return response(NOT_RECURSIVE, &[]),
         // The same with an additional record: that of the query.
@@ -230,6 +230,13 @@ fn respond(server: &str, protocol: &str, query: &[u8]) -> Vec<u8> {
         9 if kind == AAAA => return response(SUCCESS | 2, &[]),
         9 => records.push(record(owner, A, &[10, 1, 0, 2])),
         10 => records.push(record(mem::replace(&mut owner, ALIAS), CNAME, ALIAS)),
+        // The OPT record of the query, with the upper bits of BADVERS (16) or BADMODE (19).
+        11 => {
+            let flags = SUCCESS | (3 * random.u16(..2));
+            let mut failure = [&query[..2], &flags.to_be_bytes(), &query[4..]].concat();
+            failure[end + 5] = 1;
+            return failure;
+        }
         _ => {}
     }
     for _ in 0..random.u8(..7) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use super::super::message::tests::srv_response;
+use super::super::message::tests::{srv_response, with_code};
 use super::super::message::{SRV, SrvRecord, parse_name};
 use super::*;
 
@@ -16,7 +16,9 @@ enum ServerBehavior {
     /// The mock server resolves this name over TCP and truncates its UDP responses.
     ResolvesOverTcp(&'static str),
     /// The mock name server responds with this RCODE.
-    Refuses(u8),
+    Refuses(u16),
+    /// The mock server resolves any name with a UDP response that is larger than the query allows.
+    IgnoresSizeLimit,
     Silent,
 }
 
@@ -62,7 +64,10 @@ impl MockNameServer {
         };
         match self.behavior {
             ServerBehavior::Silent => None,
-            ServerBehavior::Refuses(code) => empty_response([0x81, 0x80 | code]),
+            ServerBehavior::Refuses(code) => Some(with_code(srv_response(query, &[]), code)),
+            ServerBehavior::IgnoresSizeLimit => {
+                Some(srv_response(query, &[(1, 1, 2379, "a"); 200]))
+            }
             ServerBehavior::ResolvesOverTcp(known) if queried == known && !by_tcp => {
                 empty_response([0x83, 0x80])
             }
@@ -180,8 +185,14 @@ fn truncated_dns_response_is_retried_over_tcp() {
 }
 
 #[test]
+fn oversized_udp_response_without_the_truncation_flag_is_accepted() {
+    let behaviors = [ServerBehavior::IgnoresSizeLimit; 2];
+    assert_lookup(behaviors, "", Ok("a."), [&[ABSOLUTE], &[]]);
+}
+
+#[test]
 fn dns_failure_falls_back_to_next_name_server() {
-    for code in [1, 2, 4, 5] {
+    for code in [1, 2, 4, 5, 16, 19, 23] {
         let behaviors = [
             ServerBehavior::Refuses(code),
             ServerBehavior::Resolves(ABSOLUTE),
