@@ -267,6 +267,7 @@ certificates, such as a load balancer or the address that it connects from.
   etcdutl init --add --replica standby=10.1.0.1
   etcdutl init --remove m2
   etcdutl init --client alice
+  etcdutl init --client --gateway web   # for curl and other clients of /v3/
   etcdutl init --renew
   etcdutl init --renew m3=10.0.0.13   # for a new address",
     flags: &[
@@ -280,6 +281,10 @@ certificates, such as a load balancer or the address that it connects from.
         FlagSpec::switch("client", "issue a client certificate for the named user"),
         FlagSpec::int("days", "365", "lifetime of the certificates"),
         FlagSpec::bytes("dir", "kvorum-tls", "directory to write").placeholder(" path"),
+        FlagSpec::switch(
+            "gateway",
+            "with --client, name no user, for the JSON gateway",
+        ),
         FlagSpec::bytes("install-dir", "/etc/kvorum", "directory on each host")
             .placeholder(" path"),
         FlagSpec::switch("remove", "remove the named member"),

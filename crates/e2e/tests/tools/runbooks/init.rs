@@ -106,12 +106,25 @@ fn three_members_start_from_the_files_of_init(subject: ServerUnderTest) {
         succeed(&mut client(&official, "root", words));
     }
     succeed(&mut output.init("--client app"));
+    let instructions = succeed(&mut output.init("--client --gateway root"));
     succeed(&mut output.init("--renew"));
-    for tool in [official, kvorum_etcdctl_binary()] {
+    for tool in [official.clone(), kvorum_etcdctl_binary()] {
         succeed(&mut client(&tool, "root", "endpoint health"));
         assert_eq!(succeed(&mut client(&tool, "root", "get k")), "k\nv\n");
         assert_fails_with(&mut client(&tool, "app", "get k"), "permission denied");
     }
+    // The JSON gateway refuses the certificate of a user. It takes the other kind, which must not make its holder root.
+    succeed(&mut client(&official, "root", "user add web:secret"));
+    let call = instructions.lines().find(|line| line.contains("curl "));
+    let call = call.expect("init prints a call");
+    let gateway = |line: &str| succeed(command(Path::new("sh"), "-c").arg(line));
+    let log_in = call
+        .replace("maintenance/status", "auth/authenticate")
+        .replace("{}", r#"{"name":"web","password":"secret"}"#);
+    assert!(gateway(&log_in).contains(r#""token""#));
+    assert!(gateway(&log_in.replace("gateway-clients", "clients")).starts_with("CommonName"));
+    let renewed = output.certificate("gateway-clients/root/client");
+    assert_eq!(renewed.common_name(), "");
     // The peer port requires a certificate of the peer CA.
     let peer_call = |flags: &str| {
         let words = format!(
@@ -229,16 +242,18 @@ fn later_runs_of_init_keep_keys_and_settings() {
         format!("\u{feff}{}", edited.trim_end()),
     )
     .expect("writable");
+    succeed(&mut output.init("--client --gateway web"));
     let before = fingerprint_directory(&output.0);
 
     succeed(&mut output.init("--add m3=db3.example:3379"));
-    succeed(&mut output.init("--renew m1 m3"));
+    succeed(&mut output.init("--renew m1 m3 web"));
     let after = fingerprint_directory(&output.0);
     let changed = before.keys().filter(|path| before[*path] != after[*path]);
     assert_eq!(
         Vec::from_iter(changed.filter_map(|path| path.file_name())),
         [
             "etcdctl.env",
+            "client.pem",
             "client.pem",
             "etcdctl.env",
             "kvorum.env",
@@ -312,6 +327,7 @@ fn mistaken_init_names_the_cause_and_writes_nothing() {
         ("m1=a m2=localhost", "loopback"),
         ("m1=a --days 0", "--days"),
         ("--renew", "--dir"),
+        ("--gateway web", "needs --client"),
     ] {
         assert_fails_with(&mut output.init(words), cause);
         assert!(!output.0.exists(), "{words}");

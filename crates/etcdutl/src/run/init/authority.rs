@@ -25,6 +25,8 @@ pub(super) enum Subject<'a> {
     Server(&'a str, Vec<String>),
     Peer(&'a str, Vec<String>),
     Client(&'a str),
+    /// A client of the JSON gateway, which refuses certificates that name a user.
+    GatewayClient(&'a str),
 }
 
 pub(super) struct Authority {
@@ -107,6 +109,7 @@ impl Authority {
             Subject::Server(name, hosts) => (DnType::OrganizationalUnitName, name, hosts),
             Subject::Peer(name, hosts) => (DnType::CommonName, name, hosts),
             Subject::Client(name) => (DnType::CommonName, name, Vec::new()),
+            Subject::GatewayClient(name) => (DnType::OrganizationalUnitName, name, Vec::new()),
         };
         let mut params = new_params(field, name, hosts, self.expiry)?;
         params.is_ca = IsCa::ExplicitNoCa;

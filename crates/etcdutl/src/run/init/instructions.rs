@@ -105,6 +105,17 @@ pub(super) fn connect(name: &str, settings: &Path) -> String {
     )
 }
 
+pub(super) fn call_gateway(directory: &Path, member: &Member) -> String {
+    let [ca, certificate, key] =
+        ["ca.pem", "client.pem", "client.key"].map(|name| shown(directory.join(name)));
+    format!(
+        "This certificate names no user. If users are enabled, log in at /v3/auth/authenticate.\n\
+         To call the JSON gateway:\n  \
+         curl --cacert {ca} --cert {certificate} --key {key} {} -d '{{}}'\n",
+        shown(member.url(member.client_port) + "/v3/maintenance/status")
+    )
+}
+
 /// Formats a word for a command that the user will paste.
 pub(crate) fn shown(word: impl AsRef<OsStr>) -> String {
     input::display_bytes(&shell_word(word))

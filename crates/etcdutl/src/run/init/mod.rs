@@ -24,6 +24,10 @@ use hosts::Member;
 use instructions::{CLIENT_SETTINGS, CLUSTER, MEMBER_SETTINGS, shown};
 use output_files::{FileKind, OutputFiles};
 
+/// Has a directory for each client whose certificate names a user.
+const CLIENTS: &str = "clients";
+/// These clients have a directory of their own, so that a renewal cannot give them a user.
+const GATEWAY_CLIENTS: &str = "gateway-clients";
 const MEMBER_FILE: &str = "members.txt";
 const MEMBER_FILE_HEADER: &str = "\
 # [replica ]NAME=HOST:CLIENT_PORT:PEER_PORT:METRICS_PORT[,OTHER_HOST...]
@@ -48,6 +52,9 @@ pub(super) fn run_init(line: &ParsedArgs) -> Result<(), CommandError> {
     let is_new = !modes.contains(&true);
     if line.bool_flag("replica") && !line.bool_flag("add") {
         return refuse("--replica needs --add");
+    }
+    if line.bool_flag("gateway") && !line.bool_flag("client") {
+        return refuse("--gateway needs --client");
     }
     if !is_new && (line.is_flag_set("backup-url") || line.is_flag_set("replace-lost")) {
         let text = "--backup-url and --replace-lost are for a new cluster, without --add, --client, --remove or --renew; a later member copies them from the others";
@@ -241,7 +248,7 @@ impl Setup {
                 [MEMBER_SETTINGS, CLIENT_SETTINGS].map(|name| (directory.join(name), Some(member))),
             );
         }
-        let clients = self.client_names()?.into_iter();
+        let clients = self.client_names(CLIENTS)?.into_iter();
         paths
             .extend(clients.map(|name| (self.client_directory(&name).join(CLIENT_SETTINGS), None)));
         for (path, owner) in paths {
@@ -265,12 +272,15 @@ impl Setup {
         Ok(())
     }
 
-    fn add_client(&mut self, words: &[String], _: &ParsedArgs) -> Result<String, CommandError> {
+    fn add_client(&mut self, words: &[String], line: &ParsedArgs) -> Result<String, CommandError> {
         let [name] = words else {
             return refuse("--client needs one user name");
         };
         hosts::check_name(name).map_err(CommandError::bad_arguments)?;
-        self.create_client(name)
+        match line.bool_flag("gateway") {
+            true => self.create_gateway_client(name),
+            false => self.create_client(name),
+        }
     }
 
     /// Renews the certificates of the members and clients in `names`, or of all.
@@ -278,9 +288,13 @@ impl Setup {
         if names.iter().any(|it| it.contains('=')) {
             return self.move_member(names);
         }
-        let (members, clients) = (self.members.clone(), self.client_names()?);
-        let is_known =
-            |name| clients.contains(name) || members.iter().any(|member| member.name == *name);
+        let (members, clients) = (self.members.clone(), self.client_names(CLIENTS)?);
+        let gateway_clients = self.client_names(GATEWAY_CLIENTS)?;
+        let is_known = |name| {
+            clients.contains(name)
+                || gateway_clients.contains(name)
+                || members.iter().any(|member| member.name == *name)
+        };
         if let Some(name) = names.iter().find(|name| !is_known(name)) {
             return refuse(format!("there is no member or client named {name:?}"));
         }
@@ -295,6 +309,9 @@ impl Setup {
         }
         for name in clients.iter().filter(|name| is_selected(name)) {
             self.issue_client_certificate(name)?;
+        }
+        for name in gateway_clients.iter().filter(|name| is_selected(name)) {
+            self.issue_gateway_certificate(name)?;
         }
         let paths: String = self
             .files
@@ -410,18 +427,38 @@ impl Setup {
 
     fn create_client(&mut self, name: &str) -> Result<String, CommandError> {
         let directory = self.client_directory(name);
-        require_empty(&directory, "For a new certificate, use --renew.")?;
+        self.create_client_directory(&directory)?;
         self.issue_client_certificate(name)?;
         let settings = environment::client_settings(None, &self.members, &absolute(&directory)?);
         let settings_path = directory.join(CLIENT_SETTINGS);
-        self.files.add(
-            directory.join("ca.pem"),
-            FileKind::Public,
-            self.client_ca.certificate_pem.clone(),
-        );
         self.files
             .add(settings_path.clone(), FileKind::Public, settings);
         Ok(instructions::connect(name, &settings_path))
+    }
+
+    fn create_gateway_client(&mut self, name: &str) -> Result<String, CommandError> {
+        let directory = self.directory.join(GATEWAY_CLIENTS).join(name);
+        self.create_client_directory(&directory)?;
+        self.issue_gateway_certificate(name)?;
+        Ok(instructions::call_gateway(&directory, &self.members[0]))
+    }
+
+    fn create_client_directory(&mut self, directory: &Path) -> Result<(), CommandError> {
+        require_empty(directory, "For a new certificate, use --renew.")?;
+        let ca = self.client_ca.certificate_pem.clone();
+        self.files
+            .add(directory.join("ca.pem"), FileKind::Public, ca);
+        Ok(())
+    }
+
+    fn issue_gateway_certificate(&mut self, name: &str) -> Result<(), CommandError> {
+        let stem = self
+            .directory
+            .join(GATEWAY_CLIENTS)
+            .join(name)
+            .join("client");
+        self.client_ca
+            .issue(&stem, Subject::GatewayClient(name), &mut self.files)
     }
 
     fn issue_member_certificates(&mut self, member: &Member) -> Result<(), CommandError> {
@@ -455,12 +492,14 @@ impl Setup {
     }
 
     fn client_directory(&self, name: &str) -> PathBuf {
-        self.directory.join("clients").join(name)
+        self.directory.join(CLIENTS).join(name)
     }
 
-    fn client_names(&self) -> Result<Vec<String>, CommandError> {
-        let mut names = list_directory(&self.directory.join("clients"))?;
-        names.retain(|name| self.client_directory(name).join("client.pem").exists());
+    /// `kind` is [`CLIENTS`] or [`GATEWAY_CLIENTS`].
+    fn client_names(&self, kind: &str) -> Result<Vec<String>, CommandError> {
+        let directory = self.directory.join(kind);
+        let mut names = list_directory(&directory)?;
+        names.retain(|name| directory.join(name).join("client.pem").exists());
         names.sort();
         Ok(names)
     }
