@@ -2,9 +2,11 @@
 //!
 //! Empty pods cannot tell a new installation from lost volumes behind a partition. So they ask a Job, which ends for
 //! good once a server runs. Tools may create that Job again, so it also requires *every* pod to report that it is
-//! empty, including pods beyond `--replicas`. A pod with data never does.
+//! empty, including pods beyond `--replicas`. A pod with data never does. And if there is a
+//! [record](super::record) of an earlier cluster, the Job permits only a restore.
 //!
-//! A report is one TCP connection: the pod sends a line with its name, and gets [`PERMISSION`] or a reason to wait.
+//! A report is one TCP connection: the pod sends a line with its name, followed by [`RESTORES`] if it has a backup to
+//! restore. It gets [`PERMISSION`] or a reason to wait.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -17,22 +19,29 @@ use tokio::io::{
 use tokio::time::timeout;
 
 use super::pods::{Pods, REQUEST_TIMEOUT, surplus_ordinals};
-use super::progress::Progress;
+use super::record::EarlierCluster;
 
 const PORT: u16 = 2382;
 const PERMISSION: &str = "create the cluster";
+const RESTORES: &str = " restores";
 const LINE_BYTES_MAX: u64 = 1024;
 /// A pod that stops reporting may have come back with another volume.
 const REPORT_LIFETIME: Duration = Duration::from_secs(15);
 
 /// Reports the pod `name` as empty. Succeeds if it may create the cluster, and returns the reason otherwise.
-pub(super) async fn request_permission(pods: &Pods, name: &str) -> Result<(), String> {
+pub(super) async fn request_permission(
+    pods: &Pods,
+    name: &str,
+    restores: bool,
+) -> Result<(), String> {
+    let suffix = if restores { RESTORES } else { "" };
     // The Job may probe the pods before it answers.
     let limit = 3 * REQUEST_TIMEOUT;
     let exchange = async {
         let service = Destination::Tcp(pods.service_host("bootstrap"), PORT);
         let mut job = dial(&service, &DialOptions::new(limit)).await?;
-        job.write_all(format!("{name}\n").as_bytes()).await?;
+        job.write_all(format!("{name}{suffix}\n").as_bytes())
+            .await?;
         read_line(&mut job).await
     };
     match timeout(limit, exchange).await {
@@ -44,17 +53,14 @@ pub(super) async fn request_permission(pods: &Pods, name: &str) -> Result<(), St
     }
 }
 
-pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(), CommandError> {
-    let formed = async {
-        let mut progress = Progress::default();
-        while !pods.any_server_answers().await {
-            let reason = "no member runs yet; see the log of a pod's container \"prepare\"";
-            progress.pause(reason.to_owned()).await;
-        }
-    };
+pub(super) async fn serve_until_formed(
+    pods: &Pods,
+    replicas: usize,
+    earlier: Option<&EarlierCluster>,
+) -> Result<(), CommandError> {
     tokio::select! {
-        () = formed => {}
-        served = answer_reports(pods, replicas) => {
+        () = pods.wait_for_server() => {}
+        served = answer_reports(pods, replicas, earlier) => {
             served.map_err(|error| CommandError::error(format!("cannot serve port {PORT}: {error}")))?;
         }
     }
@@ -63,16 +69,21 @@ pub(super) async fn serve_until_formed(pods: &Pods, replicas: usize) -> Result<(
 }
 
 /// Returns only if it finds a running server, or the port fails.
-async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
+async fn answer_reports(
+    pods: &Pods,
+    replicas: usize,
+    earlier: Option<&EarlierCluster>,
+) -> io::Result<()> {
     let listener = kvorum_net::listen(&format!(":{PORT}"), false).await?;
     let mut volumes = vec![Volume::Unknown; replicas];
     volumes.resize(surplus_ordinals(replicas).end, Volume::NoPod);
     loop {
         let (mut pod, _) = listener.accept().await?;
-        let Ok(Ok(name)) = timeout(REQUEST_TIMEOUT, read_line(&mut pod)).await else {
+        let Ok(Ok(report)) = timeout(REQUEST_TIMEOUT, read_line(&mut pod)).await else {
             continue;
         };
-        let ordinal = pods.ordinal_of_name(&name);
+        let restorer = report.strip_suffix(RESTORES);
+        let ordinal = pods.ordinal_of_name(restorer.unwrap_or(&report));
         if let Some(volume) = ordinal.and_then(|ordinal| volumes.get_mut(ordinal)) {
             *volume = Volume::EmptyAt(Instant::now());
         }
@@ -80,7 +91,10 @@ async fn answer_reports(pods: &Pods, replicas: usize) -> io::Result<()> {
             Err(reason) => reason,
             Ok(()) if ordinal != Some(0) => format!("{} is creating the cluster", pods.name(0)),
             Ok(()) if pods.any_server_answers().await => return Ok(()),
-            Ok(()) => PERMISSION.to_owned(),
+            Ok(()) => match earlier {
+                Some(earlier) if restorer.is_none() => earlier.describe_refusal(pods),
+                _ => PERMISSION.to_owned(),
+            },
         };
         // A pod that misses the answer asks again.
         let _ = pod.write_all(format!("{answer}\n").as_bytes()).await;

@@ -1,4 +1,5 @@
-//! The hook before a rolling update: refuses one that would cost the quorum, or turn TLS on or off.
+//! The hook before an update: refuses one that would cost the quorum, turn TLS on or off, replace the CAs, or leave the
+//! data behind under another name.
 //!
 //! The controller restarts the pods from the highest ordinal down, and waits until each is ready. It does not look at
 //! the pods below, so it deletes a healthy pod even while one of those is down.
@@ -7,8 +8,35 @@ use std::time::Instant;
 
 use kvorum_cli::{CommandError, ParsedArgs};
 
-use super::pods::Pods;
+use super::pods::{Pods, expanded_flag};
 use super::progress::Progress;
+use super::record::EarlierCluster;
+
+pub(super) async fn refuse_new_name(pods: &Pods, line: &ParsedArgs) -> Result<(), CommandError> {
+    match EarlierCluster::from_flags(line) {
+        // Two clusters that are rendered with one release name share a record. The name of one that runs is not new.
+        Some(earlier) if earlier.name != pods.release && !pods.any_server_answers().await => {
+            Err(CommandError::error(earlier.describe_refusal(pods)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// `helm template` makes new CAs each time. The Secrets are immutable, but a forced sync would delete them first.
+pub(super) fn refuse_new_cas(line: &ParsedArgs) -> Result<(), CommandError> {
+    let new_cas = line.string_flag("new-cas");
+    let current = ["current-client-ca", "current-peer-ca"].map(|flag| expanded_flag(line, flag));
+    match current
+        .iter()
+        .flatten()
+        .all(|ca| new_cas.contains(ca.trim()))
+    {
+        true => Ok(()),
+        false => Err(CommandError::error(
+            "this update would replace the cluster's CAs with new ones: set tls.generate=false, which keeps the Secrets",
+        )),
+    }
+}
 
 pub(super) async fn wait_until_restarts_are_safe(
     pods: &Pods,

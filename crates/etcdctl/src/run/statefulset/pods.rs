@@ -12,6 +12,8 @@ use kvorum_net::dns::look_up_host;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::progress::Progress;
+
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const METRICS_PORT: u16 = 2381;
 /// How many ordinals beyond `--replicas` are checked for a pod.
@@ -20,6 +22,12 @@ const SURPLUS_PODS_MAX: usize = 8;
 /// Returns the ordinals at which `kubectl scale` or an earlier revision may have left pods.
 pub(super) fn surplus_ordinals(replicas: usize) -> Range<usize> {
     replicas..replicas + SURPLUS_PODS_MAX
+}
+
+/// Returns a flag that the kubelet fills in from an optional ConfigMap or Secret. If that lacks the key, the kubelet
+/// leaves the reference `$(VARIABLE)` as it is.
+pub(super) fn expanded_flag(line: &ParsedArgs, name: &str) -> Option<String> {
+    Some(line.string_flag(name)).filter(|value| !value.is_empty() && !value.starts_with("$("))
 }
 
 /// Whether a pod runs a server.
@@ -31,8 +39,9 @@ pub(super) enum ServerState {
 }
 
 pub(super) struct Pods {
-    release: String,
-    namespace: String,
+    /// The name of the StatefulSet.
+    pub(super) release: String,
+    pub(super) namespace: String,
     cluster_domain: String,
 }
 
@@ -81,6 +90,14 @@ impl Pods {
             probes.spawn(async move { fetch_from(address, "/livez").await.is_some() });
         }
         probes.join_all().await.contains(&true)
+    }
+
+    pub(super) async fn wait_for_server(&self) {
+        let mut progress = Progress::default();
+        while !self.any_server_answers().await {
+            let reason = "no member runs yet; see the log of a pod's container \"prepare\"";
+            progress.pause(reason.to_owned()).await;
+        }
     }
 
     /// Fails if the cluster serves with TLS and `url` has none, or the reverse. The members would go on calling each

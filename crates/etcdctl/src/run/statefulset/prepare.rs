@@ -8,13 +8,13 @@ use std::process::Stdio;
 
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
-use kvorum_etcdutl::RestoreReceipt;
 use kvorum_member::official::UNFINISHED_RESTORE;
 use tokio::process::Command;
 
 use super::bootstrap::request_permission;
 use super::pods::Pods;
 use super::progress::Progress;
+use super::receipt::{self, file_error, with_receipt};
 
 pub(super) async fn wait_for_data_or_cluster(
     pods: &Pods,
@@ -34,14 +34,17 @@ pub(super) async fn wait_for_data_or_cluster(
         progress.pause(reason).await;
     }
     if was_used(&data).map_err(|error| file_error("read", &data, &error))? {
-        return Ok(());
+        return receipt::leave_if_due(line).await;
     }
+    receipt::forget_restore(line)?;
+    let restores = !line.arguments.is_empty();
     while !pods.any_server_answers().await {
-        match request_permission(pods, &line.string_flag("name")).await {
+        match request_permission(pods, &line.string_flag("name"), restores).await {
             Ok(()) => {
-                return create_cluster(line, &scratch)
+                create_cluster(line, &scratch)
                     .await
-                    .and(remove_scratch(&scratch));
+                    .and(remove_scratch(&scratch))?;
+                return receipt::leave_if_due(line).await;
             }
             Err(reason) => progress.pause(reason).await,
         }
@@ -73,15 +76,7 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
             .map_err(|error| file_error("write", &snapshot, &error))?;
         restore.arg("--skip-hash-check");
     } else {
-        if with_receipt(line, RestoreReceipt::exists)
-            .await?
-            .map_err(|error| file_error("read", Path::new("the backup"), &error))?
-        {
-            return Err(CommandError::error(
-                "these restore values have been used before, and would bring back an old state; if the volumes are \
-                 lost for good, set restore.attempt to any new text",
-            ));
-        }
+        receipt::begin_restore(line).await?;
         predecessors = Some(list_predecessors(line).await?);
         let bump = export_backup(&line.arguments, &snapshot).await?;
         restore.args(["--mark-compacted", "--bump-revision", &bump.to_string()]);
@@ -111,14 +106,6 @@ async fn create_cluster(line: &ParsedArgs, scratch: &Path) -> Result<(), Command
         }
     }
     print_stderr("Created the cluster.");
-    if !line.arguments.is_empty()
-        && let Err(error) = with_receipt(line, RestoreReceipt::leave).await?
-    {
-        print_stderr(&format!(
-            "Warning: cannot leave a receipt in the backup ({error}). Remove the restore values now, or a new \
-             installation with them brings this state back."
-        ));
-    }
     Ok(())
 }
 
@@ -151,7 +138,7 @@ async fn refuse_beside_own_backup(line: &ParsedArgs) -> Result<(), CommandError>
     }
 }
 
-/// See [`RestoreReceipt::predecessors`].
+/// See [`kvorum_etcdutl::RestoreReceipt::predecessors`].
 async fn list_predecessors(line: &ParsedArgs) -> Result<(String, String), CommandError> {
     let arguments = line.arguments.join(&b'=');
     let mut words = arguments
@@ -162,20 +149,6 @@ async fn list_predecessors(line: &ParsedArgs) -> Result<(String, String), Comman
         ["initial-advertise-peer-urls", "initial-cluster-token"].map(|it| line.string_flag(it));
     let listed = with_receipt(line, move |it| it.predecessors(&chain, &url, &token)).await?;
     listed.map_err(|error| file_error("restore", Path::new("the backup"), &error))
-}
-
-/// The bootstrap Job remembers that a cluster has formed, but tools may create it again after all volumes are lost.
-async fn with_receipt<T: Send + 'static>(
-    line: &ParsedArgs,
-    action: impl FnOnce(&RestoreReceipt) -> T + Send + 'static,
-) -> Result<T, CommandError> {
-    let own =
-        ["initial-advertise-peer-urls", "attempt"].map(|flag| line.string_flag(flag).into_bytes());
-    let settings = [&line.arguments[..], &own].concat();
-    let run = move || RestoreReceipt::open(&settings[0], &settings).map(|receipt| action(&receipt));
-    tokio::task::spawn_blocking(run)
-        .await
-        .map_err(|error| CommandError::error(error.to_string()))?
 }
 
 /// Returns the revision bump that the export recommends, which depends on all chains of the backup.
@@ -218,11 +191,4 @@ fn remove_scratch(scratch: &Path) -> Result<(), CommandError> {
         }
         _ => Ok(()),
     }
-}
-
-fn file_error(verb: &str, path: &Path, error: &io::Error) -> CommandError {
-    CommandError::error(format!(
-        "cannot {verb} {}: {error}",
-        input::display_path(path)
-    ))
 }

@@ -1,7 +1,8 @@
 //! The hook before an upgrade: removes the members whose pods are about to be deleted.
 //!
 //! It runs before every upgrade, including the one that fixes a broken cluster. So it needs the cluster only if a
-//! surplus pod may be running a server, or a remaining pod counts more members than there will be pods.
+//! surplus pod may be running a server, or a remaining pod counts more members than there will be pods. If no pod
+//! can count them, the last size of the release stands in for their number.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use kvorum_client::{Client, Code, Error};
 use kvorum_proto::etcdserverpb::Member;
 use kvorum_proto::ids::MemberId;
 
-use super::pods::{Pods, ServerState, surplus_ordinals};
+use super::pods::{Pods, ServerState, expanded_flag, surplus_ordinals};
 use super::progress::Progress;
 use crate::settings::GlobalSettings;
 
@@ -56,10 +57,11 @@ pub(super) async fn shrink_cluster(
     mut line: ParsedArgs,
 ) -> Result<(), CommandError> {
     let timeout = line.duration_flag("timeout");
+    let current_size = expanded_flag(&line, "current-size").and_then(|size| size.parse().ok());
     let settings = GlobalSettings::from_flags_and_env(&mut line, false).await;
     let (start, mut progress) = (Instant::now(), Progress::default());
     loop {
-        match try_shrink(pods, replicas, settings.as_ref()).await {
+        match try_shrink(pods, replicas, current_size, settings.as_ref()).await {
             Ok(()) => return Ok(()),
             Err(Obstacle::Temporary(reason)) if start.elapsed() < timeout => {
                 progress.pause(reason).await;
@@ -76,6 +78,7 @@ pub(super) async fn shrink_cluster(
 async fn try_shrink(
     pods: &Pods,
     replicas: usize,
+    current_size: Option<usize>,
     settings: Result<&GlobalSettings, &CommandError>,
 ) -> Result<(), Obstacle> {
     let mut servers = Vec::new();
@@ -89,7 +92,7 @@ async fn try_shrink(
     };
     let (client, members) = match listing.await {
         Err(obstacle) if servers.iter().all(|state| *state == ServerState::Absent) => {
-            return check_member_count(pods, replicas, obstacle).await;
+            return check_member_count(pods, replicas, current_size, obstacle).await;
         }
         listed => listed?,
     };
@@ -122,9 +125,11 @@ async fn try_shrink(
 async fn check_member_count(
     pods: &Pods,
     replicas: usize,
+    current_size: Option<usize>,
     mut obstacle: Obstacle,
 ) -> Result<(), Obstacle> {
     let (Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) = &mut obstacle;
+    let mut is_counted = false;
     for ordinal in 0..replicas {
         let metrics = pods.fetch_page(ordinal, "/metrics").await;
         let count = count_members(&metrics.map_err(Obstacle::Temporary)?.unwrap_or_default());
@@ -134,6 +139,12 @@ async fn check_member_count(
             );
             return Err(obstacle);
         }
+        is_counted |= count > 0;
+    }
+    if let Some(size) = current_size.filter(|size| *size > replicas && !is_counted) {
+        return Err(Obstacle::Permanent(format!(
+            "no member runs that could remove the others; start the cluster with replicas={size} first"
+        )));
     }
     print_stderr(&format!(
         "No surplus pod runs a server. Skipped the member list: {reason}"
