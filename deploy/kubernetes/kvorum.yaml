@@ -15,6 +15,15 @@ spec:
       app.kubernetes.io/instance: "kvorum"
 
 ---
+# Source: kvorum/templates/record.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: kvorum-record
+  labels:
+    app.kubernetes.io/name: kvorum-record
+    app.kubernetes.io/instance: "kvorum"
+---
 # Source: kvorum/templates/check.yaml
 apiVersion: v1
 kind: ConfigMap
@@ -25,6 +34,42 @@ metadata:
     app.kubernetes.io/instance: "kvorum"
 data:
   restart-key: "5a8738a00c7b627b"
+  # For the shrink Job. A cluster that is stopped keeps its members.
+  size: "3"
+---
+# Source: kvorum/templates/record.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: kvorum-record
+  labels:
+    app.kubernetes.io/name: kvorum-record
+    app.kubernetes.io/instance: "kvorum"
+rules:
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [kvorum-record-144df12c8f64]
+    verbs: [create, patch]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      - data-kvorum-0
+      - data-kvorum-1
+      - data-kvorum-2
+    verbs: [patch]
+---
+# Source: kvorum/templates/record.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: kvorum-record
+  labels:
+    app.kubernetes.io/name: kvorum-record
+    app.kubernetes.io/instance: "kvorum"
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: kvorum-record }
+subjects:
+  # The namespace defaults to that of the binding.
+  - { kind: ServiceAccount, name: kvorum-record }
 ---
 # Source: kvorum/templates/bootstrap.yaml
 apiVersion: v1
@@ -89,7 +134,7 @@ metadata:
   annotations:
     kvorum/chart: "kvorum"
     kvorum/restart-key: "5a8738a00c7b627b"
-    kvorum/bootstrap: kvorum-bootstrap-69b77dd5
+    kvorum/bootstrap: kvorum-bootstrap-b656b92f
 spec:
   serviceName: kvorum-headless
   replicas: 3
@@ -263,7 +308,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvorum-bootstrap-69b77dd5
+  name: kvorum-bootstrap-b656b92f
   labels:
     app.kubernetes.io/name: kvorum-bootstrap
     app.kubernetes.io/instance: "kvorum"
@@ -300,6 +345,66 @@ spec:
             - --namespace=$(POD_NAMESPACE)
             - --cluster-domain=cluster.local
             - --replicas=3
+            - --record=kvorum-record-144df12c8f64
+            - --recorded-name=$(RECORDED_NAME)
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
+            - name: RECORDED_NAME
+              valueFrom:
+                configMapKeyRef: { name: kvorum-record-144df12c8f64, key: name, optional: true }
+          resources:
+            requests: { cpu: 100m, memory: 32Mi }
+            limits: { cpu: 500m, memory: 128Mi }
+---
+# Source: kvorum/templates/record.yaml
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: kvorum-record-4e14304c
+  labels:
+    app.kubernetes.io/name: kvorum-record
+    app.kubernetes.io/instance: "kvorum"
+  annotations:
+    argocd.argoproj.io/sync-options: Force=true,Replace=true
+spec:
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: kvorum-record
+        app.kubernetes.io/instance: "kvorum"
+    spec:
+      restartPolicy: OnFailure
+      serviceAccountName: kvorum-record
+      # A service named "etcd" would otherwise inject ETCD_* variables.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: record
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          command: [/usr/local/bin/etcdctl, statefulset, record]
+          args:
+            - --release=kvorum
+            - --namespace=$(POD_NAMESPACE)
+            - --cluster-domain=cluster.local
+            - --replicas=3
+            - --record=kvorum-record-144df12c8f64
           env:
             - name: POD_NAME
               valueFrom:

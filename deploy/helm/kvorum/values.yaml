@@ -1,7 +1,7 @@
 # NAME is the name of the StatefulSet and the clients' Service, and starts all other names. It cannot change later.
 # It is the release's name, which a parent chart may use too. This makes it RELEASE-nameOverride:
 nameOverride: ""
-# This is the whole NAME, of at most 52 characters.
+# This is the whole NAME. It starts with a letter, and has at most 52 characters.
 fullnameOverride: ""
 
 image:
@@ -26,15 +26,17 @@ clusterDomain: cluster.local
 
 tls:
   enabled: true
-  # Secrets with ca.crt, tls.crt and tls.key. They default to NAME-client-tls and NAME-peer-tls.
+  # The members' Secrets for the client port and the peer port, with ca.crt, tls.crt and tls.key. Give them to no client.
+  # They default to NAME-client-tls and NAME-peer-tls.
   # Both certificates must cover *.NAME-headless.NAMESPACE.svc.cluster.local.
   clientSecret: ""
   peerSecret: ""
   # Let Helm create both Secrets, each with a CA of its own. They last ten years, and upgrades keep them.
+  # It also creates NAME-app-tls, which is for clients.
   # With Argo CD or `helm template`, turn it off once the Secrets exist.
   generate: false
   certManager:
-    # Let cert-manager create and renew both Secrets.
+    # Let cert-manager create and renew both Secrets, and NAME-app-tls.
     enabled: false
     # Such as { kind: ClusterIssuer, name: internal }. Each defaults to a new CA.
     clientIssuerRef: {}
@@ -87,6 +89,11 @@ restore:
   chain: ""
   # A restore leaves a receipt in the backup, so that these values work only once. Any new text allows them again.
   attempt: ""
+  # Neither leave nor heed a receipt, as for a test copy of a backup that is read-only.
+  # These values then bring the old state back whenever the release is installed without volumes.
+  repeatable: false
+  # Variables for the restore, such as AWS_REGION. They take precedence over extraEnv.
+  extraEnv: []
 
 # For the Prometheus Operator.
 podMonitor:
@@ -102,12 +109,14 @@ networkPolicy:
   metricsFrom: []
 
 # When a member is nearly full, it discards past revisions older than this, such as 1h; 0 for never.
-# Unset, it is 5m for `helm install`, and `helm upgrade` keeps what the members have.
-# `helm template`, which Argo CD uses, always counts as an installation.
+# Unset, it is 5m if `helm install` creates a cluster, and `helm upgrade` keeps what the members have.
+# `helm template`, which Argo CD uses, cannot tell the two apart, and so never turns it on.
 compactWhenFull: ""
 
 # Additional server flags, such as --auto-compaction-retention=1h.
 extraArgs: []
+# Additional variables for the members and their init containers, such as { name: AWS_REGION, value: eu-west-1 }.
+extraEnv: []
 
 resources:
   requests:
@@ -115,7 +124,12 @@ resources:
     memory: 256Mi
 # The user and group of all pods. "auto" leaves them to the platform, as OpenShift's restricted profile requires.
 userId: 65532
+# For the members' pods.
 podAnnotations: {}
+# For all Jobs and their pods. A Job never ends while a sidecar runs, so a service mesh may need,
+# for example, the label sidecar.istio.io/inject: "false".
+jobAnnotations: {}
+jobLabels: {}
 # An existing service account, for example one whose web identity may write to the bucket.
 serviceAccountName: ""
 # Let members share a node, as on kind or minikube. Losing that node can then cost the quorum.

@@ -139,6 +139,14 @@ fn upgrade_hooks_protect_the_quorum() -> Result<()> {
 }
 
 #[test]
+fn chart_keeps_keys_history_and_claims_with_and_without_access_to_kubernetes() -> Result<()> {
+    run_with_tools(
+        &["package-tools --kubernetes"],
+        include_str!("transcripts/releases.txt"),
+    )
+}
+
+#[test]
 fn helm_chart_values_configure_the_cluster() -> Result<()> {
     run_and_verify_transcript(System::Host, include_str!("transcripts/chart.txt"))
 }

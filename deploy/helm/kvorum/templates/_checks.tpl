@@ -3,10 +3,19 @@
 {{- if eq (.Values.membership | default "automatic") "automatic" }}true{{ end }}
 {{- end }}
 
-{{/* The minimum age for --kvorum-compact-when-full; empty for none. An upgrade never turns it on. */}}
+{{/*
+Empty if the chart is rendered without access to Kubernetes, as by `helm template` and Argo CD. Every such render looks like
+an installation, so it must never conclude that something does not exist. With access, even an empty list has a kind.
+*/}}
+{{- define "kvorum.internal.seesKubernetes" -}}
+{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{/* The minimum age for --kvorum-compact-when-full; empty for none. Only a cluster that is known to be new gets it unasked. */}}
 {{- define "kvorum.internal.compactWhenFull" -}}
 {{- $age := toString .Values.compactWhenFull | trimSuffix "<nil>" }}
-{{- if and (not $age) .Release.IsInstall }}
+{{- $isInstall := and .Release.IsInstall (eq .Values.initialClusterState "new") (include "kvorum.internal.seesKubernetes" .) }}
+{{- if and (not $age) $isInstall (eq (include "kvorum.internal.usedClaimCount" .) "0") }}
 {{- $age = "5m" }}
 {{- else if not $age }}
 {{- $age = lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvorum.internal.name" .) | dig "metadata" "annotations" "kvorum/compact-when-full" "" }}
@@ -24,6 +33,10 @@
 {{- /* Kubernetes accepts a longer StatefulSet, but not its pods: a label of 63 characters holds the name and a hash. */}}
 {{- if or (gt (len $name) 52) (not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$" $name)) }}
 {{- fail (printf "the name %q must be at most 52 lower-case letters, digits and inner hyphens: set fullnameOverride" $name) }}
+{{- end }}
+{{- /* Only newer releases of Kubernetes accept such a Service. One that exists has shown that. */}}
+{{- if and (regexMatch "^[0-9]" $name) (not (lookup "v1" "Service" .Release.Namespace $name)) }}
+{{- fail (printf "the name %q must start with a letter, because it is also that of a Service: set fullnameOverride" $name) }}
 {{- end }}
 
 {{- /* Helm and Argo CD would let one copy overwrite the other. Only .Release is shared between subcharts. */}}
@@ -83,6 +96,22 @@
 {{- $url := $location.url | default "" }}
 {{- if and (hasPrefix "file:" $url) (not (and $location.volume (regexMatch "^file:///backup(/|$)" $url))) }}
 {{- fail (printf "a file URL in %s.url must start with file:///backup, and needs %s.volume" $name $name) }}
+{{- end }}
+{{- end }}
+{{- range concat (.Values.extraEnv | default list) ($restore.extraEnv | default list) }}
+{{- /* The init container has to know these settings too, and gets them only from extraArgs. */}}
+{{- if regexMatch "^ETCD_(DATA_DIR|WAL_DIR|INITIAL_CLUSTER_TOKEN)$" .name }}
+{{- fail (printf "extraEnv cannot set %s: put its flag into extraArgs" .name) }}
+{{- end }}
+{{- end }}
+{{- range keys (.Values.jobLabels | default dict) }}
+{{- if regexMatch "^app.kubernetes.io/(name|instance)$" . }}
+{{- fail (printf "jobLabels cannot set %s, by which the chart finds its pods" .) }}
+{{- end }}
+{{- end }}
+{{- range keys (.Values.jobAnnotations | default dict) }}
+{{- if hasPrefix "helm.sh/hook" . }}
+{{- fail (printf "jobAnnotations cannot set %s, which decides when the Jobs run" .) }}
 {{- end }}
 {{- end }}
 {{- /* New pods would wait for a leader that admits them, and the rollout would wait for the new pods. */}}

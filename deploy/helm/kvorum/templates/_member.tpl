@@ -1,3 +1,13 @@
+{{- define "kvorum.internal.memberVariables" -}}
+{{ include "kvorum.internal.podVariables" . }}
+- name: POD_UID
+  valueFrom:
+    fieldRef: { fieldPath: metadata.uid }
+{{- if (.Values.backup).caSecret }}
+- { name: AWS_CA_BUNDLE, value: /etc/kvorum/backup-ca/ca.crt }
+{{- end }}
+{{- end }}
+
 {{/* The pod template of the StatefulSet. */}}
 {{- define "kvorum.internal.memberPod" -}}
 {{- $automatic := include "kvorum.internal.isAutomatic" . }}
@@ -20,6 +30,7 @@ metadata:
     {{- end }}
   {{- end }}
 spec:
+  automountServiceAccountToken: false
   {{- include "kvorum.internal.podSettings" . | nindent 2 }}
   {{- with .Values.serviceAccountName }}
   serviceAccountName: {{ quote . }}
@@ -89,14 +100,7 @@ spec:
         {{- range .Values.extraArgs }}
         - {{ quote . }}
         {{- end }}
-      env:
-        {{- include "kvorum.internal.podVariables" . | nindent 8 }}
-        - name: POD_UID
-          valueFrom:
-            fieldRef: { fieldPath: metadata.uid }
-        {{- if $backup.caSecret }}
-        - { name: AWS_CA_BUNDLE, value: /etc/kvorum/backup-ca/ca.crt }
-        {{- end }}
+      env: {{- include "kvorum.internal.variables" (list (include "kvorum.internal.memberVariables" .) (.Values.extraEnv | default list)) | nindent 8 }}
       {{- with $backup.credentialsSecret }}
       envFrom:
         - secretRef: { name: {{ quote . }} }

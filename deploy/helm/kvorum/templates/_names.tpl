@@ -41,6 +41,14 @@ app.kubernetes.io/name: kvorum-{{ last . }}
 app.kubernetes.io/instance: {{ include "kvorum.internal.name" (first .) | quote }}
 {{- end }}
 
+{{/*
+The ConfigMap in which the Job of record.yaml notes the cluster. It depends on the release and on the chart's place in it, but
+not on the cluster's name, so that a new name finds the old one.
+*/}}
+{{- define "kvorum.internal.recordName" -}}
+kvorum-record-{{ print .Release.Name "/" (include "kvorum.internal.chartPath" .) | sha256sum | trunc 12 }}
+{{- end }}
+
 {{/* Takes the context, a number of pods and a port. */}}
 {{- define "kvorum.internal.podUrls" -}}
 {{- $root := first . }}
@@ -49,12 +57,12 @@ app.kubernetes.io/instance: {{ include "kvorum.internal.name" (first .) | quote 
 {{- end }}
 {{- end }}
 
-{{/* Takes the context, and "client" or "peer". */}}
+{{/* Takes the context and a role: "client" or "peer" for a port of the members, or "app" for their clients. */}}
 {{- define "kvorum.internal.tlsSecret" -}}
 {{ get (first .).Values.tls (print (last .) "Secret") | default (printf "%s-%s-tls" (include "kvorum.internal.name" (first .)) (last .)) }}
 {{- end }}
 
-{{/* Takes the context, and "client" or "peer". Returns a JSON list. */}}
+{{/* Takes the context and a role. Returns a JSON list. */}}
 {{- define "kvorum.internal.dnsNames" -}}
 {{- $name := include "kvorum.internal.name" (first .) }}
 {{- $namespace := (first .).Release.Namespace }}
@@ -64,6 +72,9 @@ app.kubernetes.io/instance: {{ include "kvorum.internal.name" (first .) | quote 
 {{- $service := print $name "." $namespace }}
 {{- $serviceNames := list $name $service (print $service ".svc") (print $service ".svc." $values.clusterDomain) }}
 {{- $names = concat $names $serviceNames (list "localhost") ($values.tls.extraDnsNames | default list) }}
+{{- else if eq (last .) "app" }}
+{{- /* A certificate without a subject needs a name. No host has this one, so its holder cannot pose as a server. */}}
+{{- $names = list (printf "app.%s.%s.svc.%s" $name $namespace $values.clusterDomain) }}
 {{- end }}
 {{- toJson $names }}
 {{- end }}

@@ -1,6 +1,5 @@
 {{/* Settings that the members and the Jobs share. */}}
 {{- define "kvorum.internal.podSettings" -}}
-automountServiceAccountToken: false
 # A service named "etcd" would otherwise inject ETCD_* variables.
 enableServiceLinks: false
 securityContext:
@@ -43,13 +42,62 @@ securityContext:
     fieldRef: { fieldPath: metadata.namespace }
 {{- end }}
 
+{{/* Kubernetes wants text where YAML and --set make numbers and booleans. */}}
+{{- define "kvorum.internal.text" -}}
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
+{{/*
+Takes a container's own variables as YAML, and the user's as a list. Of two that the user has given one name, the later counts.
+Kubernetes refuses a repeated name.
+*/}}
+{{- define "kvorum.internal.variables" -}}
+{{ first . }}
+{{- $own := dict }}
+{{- range fromYamlArray (first .) }}
+{{- $_ := set $own .name true }}
+{{- end }}
+{{- $last := dict }}
+{{- range $index, $variable := last . }}
+{{- $_ := set $last .name $index }}
+{{- end }}
+{{- range $index, $variable := last . }}
+{{- if hasKey $own .name }}
+{{- fail (printf "extraEnv cannot set %s, because the chart does" .name) }}
+{{- else if eq $index (get $last .name) }}
+{{- $variable = deepCopy . }}
+{{- if hasKey . "value" }}
+{{- $_ := include "kvorum.internal.text" .value | set $variable "value" }}
+{{- end }}
+- {{ toJson $variable }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the context, the Job's role, and its own annotations as YAML, if it has any. For a Job and for its pod. */}}
+{{- define "kvorum.internal.jobMetadata" -}}
+{{- $values := (first .).Values }}
+{{- $annotations := slice . 2 | join "\n" | fromYaml }}
+{{- range $key, $value := $values.jobAnnotations }}
+{{- $_ := include "kvorum.internal.text" $value | set $annotations $key }}
+{{- end -}}
+labels: {{- include "kvorum.internal.jobLabels" (slice . 0 2) | nindent 2 }}
+  {{- range $key, $value := $values.jobLabels }}
+  {{ quote $key }}: {{ include "kvorum.internal.text" $value | quote }}
+  {{- end }}
+{{- with $annotations }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{/* With less CPU than the pods, a Job on a busy node answers them too late. Has limits too, because a ResourceQuota may require them. */}}
 {{- define "kvorum.internal.jobResources" -}}
 requests: { cpu: 100m, memory: 32Mi }
 limits: { cpu: 500m, memory: 128Mi }
 {{- end }}
 
-{{- define "kvorum.internal.hookPolicies" -}}
+{{- define "kvorum.internal.hookAnnotations" -}}
+helm.sh/hook: pre-upgrade,pre-rollback
 helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 helm.sh/hook-output-log-policy: hook-failed
 {{- end }}
@@ -91,6 +139,9 @@ args:
   {{- with $restore.attempt }}
   - {{ print "--attempt=" . | quote }}
   {{- end }}
+  {{- if $restore.repeatable }}
+  - --repeatable
+  {{- end }}
   - --
   - {{ quote $restore.url }}
   {{- with $restore.toTime }}
@@ -106,12 +157,11 @@ args:
   - --identity=/etc/kvorum/restore/identity
   {{- end }}
   {{- end }}
-env: {{- include "kvorum.internal.podVariables" . | nindent 2 }}
-  {{- if $backup.caSecret }}
-  - { name: AWS_CA_BUNDLE, value: /etc/kvorum/backup-ca/ca.crt }
-  {{- else if $restore.caSecret }}
-  - { name: AWS_CA_BUNDLE, value: /etc/kvorum/restore-ca/ca.crt }
-  {{- end }}
+{{- $variables := include "kvorum.internal.podVariables" . }}
+{{- if or $backup.caSecret $restore.caSecret }}
+{{- $variables = printf "%s\n- { name: AWS_CA_BUNDLE, value: /etc/kvorum/%s-ca/ca.crt }" $variables (empty $backup.caSecret | ternary "restore" "backup") }}
+{{- end }}
+env: {{- include "kvorum.internal.variables" (list $variables (concat (.Values.extraEnv | default list) ($restore.extraEnv | default list))) | nindent 2 }}
 {{- with $backup.credentialsSecret | default $restore.credentialsSecret }}
 envFrom:
   - secretRef: { name: {{ quote . }}, optional: true }

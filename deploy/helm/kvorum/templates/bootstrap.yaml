@@ -1,11 +1,12 @@
 {{- /*
 A cluster can be created only while this Job runs, and the Job ends as soon as a member answers. So Kubernetes itself
-remembers that the cluster has formed, whatever happens to the volumes.
+remembers that the cluster has formed, whatever happens to the volumes. A render that cannot see Kubernetes has the Job
+each time, and then relies on record.yaml.
 */}}
 
-{{- /* How many pods have to report an empty volume. A larger release may have left claims with data. */}}
-{{- define "kvorum.internal.volumeCount" -}}
-{{- $count := int .Values.replicas }}
+{{- /* One more than the highest ordinal of a claim that may have data. */}}
+{{- define "kvorum.internal.usedClaimCount" -}}
+{{- $count := 0 }}
 {{- $prefix := printf "data-%s-" (include "kvorum.internal.name" .) }}
 {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
 {{- if and (regexMatch (printf "^%s[0-9]+$" $prefix) .metadata.name) (ne .status.phase "Pending") }}
@@ -15,11 +16,17 @@ remembers that the cluster has formed, whatever happens to the volumes.
 {{- $count }}
 {{- end }}
 
+{{- /* How many pods have to report an empty volume. A larger release may have left claims with data. */}}
+{{- define "kvorum.internal.volumeCount" -}}
+{{ include "kvorum.internal.usedClaimCount" . | max .Values.replicas }}
+{{- end }}
+
 {{- define "kvorum.internal.bootstrapPod" -}}
-metadata:
-  labels: {{- include "kvorum.internal.jobLabels" (list . "bootstrap") | nindent 4 }}
+{{- $hasRecord := not (include "kvorum.internal.seesKubernetes" .) -}}
+metadata: {{- include "kvorum.internal.jobMetadata" (list . "bootstrap") | nindent 2 }}
 spec:
   restartPolicy: OnFailure
+  automountServiceAccountToken: false
   {{- include "kvorum.internal.podSettings" . | nindent 2 }}
   containers:
     - name: bootstrap
@@ -28,11 +35,21 @@ spec:
       args:
         {{- include "kvorum.internal.statefulSetFlags" . | nindent 8 }}
         - --replicas={{ include "kvorum.internal.volumeCount" . }}
-      env: {{- include "kvorum.internal.podVariables" . | nindent 8 }}
+        {{- if $hasRecord }}
+        {{- include "kvorum.internal.recordFlags" . | nindent 8 }}
+        {{- end }}
+      env:
+        {{- include "kvorum.internal.podVariables" . | nindent 8 }}
+        {{- if $hasRecord }}
+        {{- include "kvorum.internal.recordVariable" . | nindent 8 }}
+        {{- end }}
       resources: {{- include "kvorum.internal.jobResources" . | nindent 8 }}
 {{- end }}
 
-{{- /* "done", or the name of the Job. A Job's pod cannot be changed, so the name has its hash. */}}
+{{- /*
+"done", or the name of the Job. A Job's pod cannot be changed, so the name has its hash. New restore values get a new Job too,
+because the old one may have ended before the volumes were lost.
+*/}}
 {{- define "kvorum.internal.bootstrapState" -}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvorum.internal.name" .) }}
 {{- $state := dig "metadata" "annotations" "kvorum/bootstrap" "" $live }}
@@ -43,7 +60,7 @@ spec:
 {{- if $formed -}}
 done
 {{- else -}}
-{{ trunc 44 (include "kvorum.internal.name" .) }}-bootstrap-{{ include "kvorum.internal.bootstrapPod" . | sha256sum | trunc 8 }}
+{{ trunc 44 (include "kvorum.internal.name" .) }}-bootstrap-{{ print (include "kvorum.internal.bootstrapPod" .) (.Values.restore).url (.Values.restore).attempt | sha256sum | trunc 8 }}
 {{- end }}
 {{- end }}
 
@@ -53,7 +70,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $state }}
-  labels: {{- include "kvorum.internal.jobLabels" (list . "bootstrap") | nindent 4 }}
+  {{- include "kvorum.internal.jobMetadata" (list . "bootstrap") | nindent 2 }}
 spec:
   template: {{- include "kvorum.internal.bootstrapPod" . | nindent 4 }}
 ---

@@ -11,7 +11,7 @@ spec:
     matchLabels:
       app.kubernetes.io/instance: {{ include "kvorum.internal.name" . | quote }}
     matchExpressions:
-      - { key: app.kubernetes.io/name, operator: In, values: [kvorum, kvorum-bootstrap, kvorum-check, kvorum-shrink] }
+      - { key: app.kubernetes.io/name, operator: In, values: [kvorum, kvorum-bootstrap, kvorum-check, kvorum-record, kvorum-shrink] }
   policyTypes: [Ingress]
   ingress:
     - ports: [{ port: 2380 }, { port: 2382 }]

@@ -4,22 +4,26 @@ every revision, because a rollback runs the hooks of the revision that it return
 */}}
 {{- if and (include "kvorum.internal.isAutomatic" .) .Values.replicas }}
 {{- $auth := .Values.auth | default dict }}
+{{- /* The ConfigMap with the cluster's last size. Before a cluster has formed, it has no members to leave behind. */}}
+{{- $sizeSource := "" }}
+{{- if not (include "kvorum.internal.seesKubernetes" .) }}
+{{- $sizeSource = include "kvorum.internal.recordName" . }}
+{{- else if eq (include "kvorum.internal.bootstrapState" .) "done" }}
+{{- $sizeSource = print (include "kvorum.internal.name" .) "-check" }}
+{{- end }}
 {{- $clientSecret := include "kvorum.internal.tlsSecret" (list . "client") -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ include "kvorum.internal.name" . }}-shrink
-  labels: {{- include "kvorum.internal.jobLabels" (list . "shrink") | nindent 4 }}
-  annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
-    {{- include "kvorum.internal.hookPolicies" . | nindent 4 }}
+  {{- include "kvorum.internal.jobMetadata" (list . "shrink" (include "kvorum.internal.hookAnnotations" .)) | nindent 2 }}
 spec:
   {{- include "kvorum.internal.hookLimits" . | nindent 2 }}
   template:
-    metadata:
-      labels: {{- include "kvorum.internal.jobLabels" (list . "shrink") | nindent 8 }}
+    metadata: {{- include "kvorum.internal.jobMetadata" (list . "shrink") | nindent 6 }}
     spec:
       restartPolicy: Never
+      automountServiceAccountToken: false
       {{- include "kvorum.internal.podSettings" . | nindent 6 }}
       containers:
         - name: shrink
@@ -30,6 +34,9 @@ spec:
             - --replicas={{ .Values.replicas }}
             - --endpoints={{ include "kvorum.internal.podUrls" (list . .Values.replicas 2379) }}
             - --dial-timeout=5s
+            {{- if $sizeSource }}
+            - --current-size=$(CURRENT_SIZE)
+            {{- end }}
             {{- if .Values.tls.enabled }}
             - --cacert=/etc/kvorum/client/ca.crt
             - --cert=/etc/kvorum/root/tls.crt
@@ -37,6 +44,11 @@ spec:
             {{- end }}
           env:
             {{- include "kvorum.internal.podVariables" . | nindent 12 }}
+            {{- with $sizeSource }}
+            - name: CURRENT_SIZE
+              valueFrom:
+                configMapKeyRef: { name: {{ . }}, key: size, optional: true }
+            {{- end }}
             {{- with $auth.rootPasswordSecret }}
             - { name: ETCDCTL_USER, value: root }
             - name: ETCDCTL_PASSWORD

@@ -36,20 +36,22 @@ metadata:
 spec:
   ca: { secretName: {{ $name }}-ca }
 {{- end }}
+{{- range $holder := eq $role "client" | ternary (list "client" "app") (list "peer") }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ $name }}
+  name: {{ include "kvorum.internal.name" $ }}-{{ $holder }}
   labels: {{- include "kvorum.internal.labels" $ | nindent 4 }}
 spec:
-  secretName: {{ include "kvorum.internal.tlsSecret" (list $ $role) }}
-  dnsNames: {{ include "kvorum.internal.dnsNames" (list $ $role) }}
-  {{- if eq $role "client" }}
+  secretName: {{ include "kvorum.internal.tlsSecret" (list $ $holder) }}
+  dnsNames: {{ include "kvorum.internal.dnsNames" (list $ $holder) }}
+  {{- if eq $holder "client" }}
   ipAddresses: [127.0.0.1]
   {{- end }}
-  usages: [digital signature, server auth, client auth]
+  usages: [digital signature, {{ if ne $holder "app" }}server auth, {{ end }}client auth]
   privateKey: { algorithm: ECDSA }
   issuerRef: {{- toYaml $issuer | nindent 4 }}
+{{- end }}
 {{- end }}
 {{- end }}
