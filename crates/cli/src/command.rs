@@ -134,6 +134,19 @@ pub struct FlagSpec {
     pub is_secret: bool,
     /// Whether help and completion omit the flag, which only older releases of etcd have.
     pub is_hidden: bool,
+    /// What a second value does, unless the flag is a list.
+    pub(crate) repetition: Repetition,
+}
+
+/// What happens if a flag for one value is given with two different ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Repetition {
+    /// It is refused if only Kvorum has the command that defines it. Otherwise the last value wins.
+    ByCommand,
+    Refused,
+    LastWins,
+    /// It is refused unless the named flag is given too.
+    RefusedWithout(&'static str),
 }
 
 impl FlagSpec {
@@ -154,6 +167,7 @@ impl FlagSpec {
             choices: &[],
             is_secret: false,
             is_hidden: false,
+            repetition: Repetition::ByCommand,
         }
     }
 
@@ -226,6 +240,27 @@ impl FlagSpec {
     #[must_use]
     pub const fn hidden(mut self) -> Self {
         self.is_hidden = true;
+        self
+    }
+
+    /// Marks a flag that etcd's command lacks, so that a second value cannot replace the first.
+    #[must_use]
+    pub const fn extension(mut self) -> Self {
+        self.repetition = Repetition::Refused;
+        self
+    }
+
+    /// Marks a flag of etcd in a command that etcd lacks, so that its last value wins as it does there.
+    #[must_use]
+    pub const fn like_etcd(mut self) -> Self {
+        self.repetition = Repetition::LastWins;
+        self
+    }
+
+    /// Lets a second value replace the first only if the flag `other` is given too.
+    #[must_use]
+    pub const fn replaceable_with(mut self, other: &'static str) -> Self {
+        self.repetition = Repetition::RefusedWithout(other);
         self
     }
 

@@ -4,6 +4,9 @@
 //! `--flag=value`, `-f value`, `-fvalue` or `-f=value`. Boolean flags only take a value after `=`. `--` ends
 //! flag parsing.
 //!
+//! A repeated flag adds to a list. Otherwise its last value wins if etcd has the flag, because scripts rely on that.
+//! A flag that only Kvorum has is refused if it has two different values, so that none is dropped unnoticed.
+//!
 //! Words are bytes, and so are arguments and the values of flags that take a key or a path. All other
 //! flags take text and reject invalid UTF-8.
 //!
@@ -13,7 +16,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::command::{CommandSpec, FlagSpec, FlagType, HELP, ToolSpec};
+use crate::command::{CommandSpec, FlagSpec, FlagType, HELP, Repetition, ToolSpec};
 use crate::failure::{CommandError, ERROR};
 use crate::{go, input, usage};
 
@@ -56,6 +59,10 @@ pub enum FlagValue {
 pub struct ParsedArgs {
     given: BTreeMap<&'static str, FlagValue>,
     known_flags: Vec<&'static FlagSpec>,
+    /// The flags of a command that only Kvorum has, without the global ones.
+    extension_flags: Vec<&'static str>,
+    /// The flags whose earlier value a different one has replaced.
+    replaced: Vec<&'static FlagSpec>,
     /// Positional arguments.
     pub arguments: Vec<Vec<u8>>,
 }
@@ -209,7 +216,14 @@ impl<A> ResolvedCommand<A> {
     /// # Errors
     /// Invalid flags or arguments. The message includes the usage text.
     pub fn parse_args(&self) -> Result<ParsedArgs, CommandError> {
-        ParsedArgs::parse(accepted_flags(&self.path), &self.rest)
+        let own = self.path.iter().skip_while(|it| !it.is_extension);
+        let own = own.flat_map(|it| it.flags.iter().chain(it.persistent));
+        let line = ParsedArgs {
+            known_flags: accepted_flags(&self.path),
+            extension_flags: own.map(|it| it.name).collect(),
+            ..ParsedArgs::default()
+        };
+        line.parse_words(&self.rest)
             .and_then(|line| self.check_argument_is_allowed_value(line))
             .map_err(|error| self.usage_error(&error))
     }
@@ -248,25 +262,44 @@ impl ParsedArgs {
     /// # Errors
     /// Invalid flags. The message matches pflag's.
     pub fn parse(known: Vec<&'static FlagSpec>, words: &[Vec<u8>]) -> Result<Self, String> {
-        let mut line = Self {
+        let line = Self {
             known_flags: known,
             ..Self::default()
         };
+        line.parse_words(words)
+    }
+
+    fn parse_words(mut self, words: &[Vec<u8>]) -> Result<Self, String> {
         let mut words = words.iter();
         while let Some(word) = words.next() {
             match word.as_slice() {
                 b"--" => {
-                    line.arguments.extend(words.cloned());
+                    self.arguments.extend(words.cloned());
                     break;
                 }
-                [b'-', b'-', flag @ ..] => line.parse_long_flag(flag, &mut words)?,
+                [b'-', b'-', flag @ ..] => self.parse_long_flag(flag, &mut words)?,
                 [b'-', letters @ ..] if !letters.is_empty() => {
-                    line.parse_short_flags(letters, &mut words)?;
+                    self.parse_short_flags(letters, &mut words)?;
                 }
-                _ => line.arguments.push(word.clone()),
+                _ => self.arguments.push(word.clone()),
             }
         }
-        Ok(line)
+        match self.replaced.iter().find(|it| !self.may_replace_value(it)) {
+            Some(flag) => Err(format!(
+                "--{} is given twice, but takes only one value",
+                flag.name
+            )),
+            None => Ok(self),
+        }
+    }
+
+    fn may_replace_value(&self, flag: &FlagSpec) -> bool {
+        match flag.repetition {
+            Repetition::ByCommand => !self.extension_flags.contains(&flag.name),
+            Repetition::Refused => false,
+            Repetition::LastWins => true,
+            Repetition::RefusedWithout(other) => self.is_flag_set(other),
+        }
     }
 
     /// Parses a command read from stdin: a transaction request or an interactive watch.
@@ -364,7 +397,10 @@ impl ParsedArgs {
             (Some(FlagValue::RepeatedBytes(list)), FlagValue::RepeatedBytes(more)) => {
                 list.extend(more);
             }
-            (_, value) => {
+            (earlier, value) => {
+                if earlier.is_some_and(|it| *it != value) {
+                    self.replaced.push(flag);
+                }
                 self.given.insert(flag.name, value);
             }
         }

@@ -181,7 +181,7 @@ AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.",
 
 /// `--chain`, which selects a part of a continuous backup.
 pub const CHAIN: FlagSpec =
-    FlagSpec::text("chain", "", "use only the chain whose ID begins with this");
+    FlagSpec::text("chain", "", "use only the chain whose ID begins with this").extension();
 /// `--other-cluster`, which lets a command compare a cluster with the saved state of another.
 pub const OTHER_CLUSTER: FlagSpec =
     FlagSpec::switch("other-cluster", "allow saved keys from another cluster");
@@ -317,20 +317,24 @@ const SOURCE_WAL_DIR: FlagSpec =
 
 /// Without a subcommand, `backup` copies a data directory as etcd 3.4 and 3.5 did.
 const BACKUP_FLAGS: &[FlagSpec] = &[
-    FlagSpec::bytes("backup-dir", "", "Data directory to create").hidden(),
+    FlagSpec::bytes("backup-dir", "", "Data directory to create")
+        .hidden()
+        .like_etcd(),
     FlagSpec::bytes(
         "backup-wal-dir",
         "",
         "WAL directory to create, if it is separate",
     )
-    .hidden(),
-    SOURCE_DATA_DIR.hidden(),
-    SOURCE_WAL_DIR.hidden(),
+    .hidden()
+    .like_etcd(),
+    SOURCE_DATA_DIR.hidden().like_etcd(),
+    SOURCE_WAL_DIR.hidden().like_etcd(),
     FlagSpec::switch_on(
         "with-v3",
         "Include v3 data; waits until the server has stopped",
     )
-    .hidden(),
+    .hidden()
+    .like_etcd(),
 ];
 
 const MIGRATE_FLAGS: &[FlagSpec] = &[
@@ -348,12 +352,12 @@ const MIGRATE_FLAGS: &[FlagSpec] = &[
         "to-etcd",
         "",
         "Kvorum only: convert a Kvorum data dir to the format of this official etcd version (3.4 to 3.7).",
-    ),
+    ).extension(),
     FlagSpec::bytes(
         "wal-dir",
         "",
         "Kvorum only, with --to-etcd: path to the WAL directory, if it is outside the data dir",
-    ),
+    ).extension(),
 ];
 
 /// The flags of `snapshot restore`.

@@ -13,7 +13,8 @@ const IF_LOCK: FlagSpec = FlagSpec::bytes(
     "",
     "fail unless this key ($ETCD_LOCK_KEY) holds its lock",
 )
-.placeholder(" key");
+.placeholder(" key")
+.extension();
 
 pub(super) const COMPACTION: CommandSpec<EtcdctlAction> = CommandSpec {
     usage: "compaction [options] <revision>",

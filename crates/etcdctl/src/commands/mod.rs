@@ -108,6 +108,38 @@ mod tests {
     }
 
     #[test]
+    fn flag_that_etcd_lacks_is_refused_with_two_values() {
+        for text in [
+            "status --can-stop m1 --can-stop m2",
+            "undo --prefix /a/ --prefix=/b/",
+            "undo --all --to 1 --to 2",
+            "get k --at 1 --at 2",
+            "get k --from a --from b",
+            "get k --chain a --chain b",
+            "del k --if-lock a --if-lock b",
+            "statefulset check --release a --release b",
+        ] {
+            let found = resolve_command(&TOOL, &split_words(text)).expect(text);
+            let error = format!("{:?}", found.parse_args().expect_err(text));
+            assert!(error.contains("is given twice"), "{text}: {error}");
+        }
+        let last = FlagValue::Bytes(b"2".to_vec());
+        assert_parses_to("undo --to 9:00 --to 2 --confirm 3", "undo", "", "to", &last);
+        let overridden = "statefulset prepare --data-dir 1 --data-dir 2";
+        assert_parses_to(overridden, "prepare", "", "data-dir", &last);
+        let last = FlagValue::Text("b".to_owned());
+        assert_parses_to("get k --order a --order b", "get", "k", "order", &last);
+        assert_parses_to("status --user a --user b", "status", "", "user", &last);
+        assert_parses_to(
+            "status --can-stop b --can-stop b",
+            "status",
+            "",
+            "can-stop",
+            &last,
+        );
+    }
+
+    #[test]
     fn flags_parse_in_any_position_and_syntax() {
         let json = FlagValue::Text("json".to_owned());
         for text in [

@@ -118,7 +118,10 @@ The output formats are simple and json.",
         revision_flag("rev", "").hidden(),
         revision_flag("to-time", "").hidden(),
         revision_flag("revision", "revert only the changes of this revision"),
-        revision_flag("to", "revert all changes after this").placeholder(" rev|time"),
+        // A plan for a time says to add its revision together with `--confirm`.
+        revision_flag("to", "revert all changes after this")
+            .placeholder(" rev|time")
+            .replaceable_with("confirm"),
     ],
     is_extension: true,
     action: Some(|line| Box::pin(revisions::undo(line))),

@@ -53,15 +53,17 @@ pub(super) const STATEFULSET: CommandSpec<EtcdctlAction> = CommandSpec {
                     "",
                     "Backup that must not have the cluster's data",
                 ),
-                FlagSpec::bytes("data-dir", "", "Data directory of the member"),
+                // The chart repeats these three from `extraArgs`, and the member takes their last values.
+                FlagSpec::bytes("data-dir", "", "Data directory of the member").like_etcd(),
                 FlagSpec::text("initial-advertise-peer-urls", "", "Peer URL of the member"),
                 FlagSpec::text(
                     "initial-cluster-token",
                     "etcd-cluster",
                     "Token of a new cluster",
-                ),
+                )
+                .like_etcd(),
                 FlagSpec::text("name", "", "Name of the pod"),
-                FlagSpec::bytes("wal-dir", "", "WAL directory, if it is separate"),
+                FlagSpec::bytes("wal-dir", "", "WAL directory, if it is separate").like_etcd(),
             ],
             action: Some(|line| Box::pin(run_step(StatefulSetStep::Prepare, line))),
             ..CommandSpec::NONE
