@@ -32,6 +32,8 @@ pub struct PemFile {
     pub blocks: Vec<Block>,
     /// The `BEGIN` lines of blocks that are cut off or not valid base64.
     damaged_lines: Vec<usize>,
+    /// Whether the last block has no `END` line.
+    pub(super) ends_inside_block: bool,
     /// What the file is, for the case that it has no block.
     other_format: Problem,
 }
@@ -52,6 +54,7 @@ impl PemFile {
         let mut file = Self {
             blocks: Vec::new(),
             damaged_lines: Vec::new(),
+            ends_inside_block: false,
             other_format: guess_format(bytes, &text),
         };
         let mut open = None;
@@ -61,6 +64,7 @@ impl PemFile {
                 line = file.read_line(&mut open, line, number);
             }
         }
+        file.ends_inside_block = open.is_some();
         file.damaged_lines.extend(open.map(|it| it.block.line));
         file
     }

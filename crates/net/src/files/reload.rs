@@ -2,6 +2,9 @@
 //!
 //! Tools replace a certificate and its key one after the other, and a handshake may happen in between. If the new files
 //! cannot be used, the last good version stays in use and a warning is logged.
+//!
+//! The first half of a file with several certificates or revocation lists is a valid file too. So a file that ends
+//! inside a block is unusable, and one that has lost blocks in place counts only once it has been left alone.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,6 +15,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tracing::warn;
 
 use super::error::FileError;
+use super::pem::PemFile;
+use crate::Problem;
 
 /// A value that is loaded from files, and loaded again when they change.
 pub struct Reloadable<T> {
@@ -27,7 +32,20 @@ struct LoadedValue<T> {
     loaded_from: Option<Vec<Option<FileVersion>>>,
     /// The versions of the unusable files that were last logged, so that each failure is logged once.
     reported: Vec<Option<FileVersion>>,
+    /// The files that `value` was loaded from.
+    outlines: Vec<Option<FileOutline>>,
 }
+
+/// What shows whether a file is still being written.
+#[derive(Clone, Copy)]
+struct FileOutline {
+    version: FileVersion,
+    blocks: usize,
+    ends_inside_block: bool,
+}
+
+/// A file that has lost blocks in place counts once it has not changed for this long.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// A file changed within this time may change again and keep its time stamp: some kernels count in steps of 10 ms.
 const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(50);
@@ -50,7 +68,9 @@ impl<T> Reloadable<T> {
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, FileError> + Send + Sync + 'static,
     ) -> Result<Self, FileError> {
-        let loaded_from = versions_if_old_enough(read_file_versions(&files));
+        let versions = read_file_versions(&files);
+        let outlines = read_outlines(&files, &versions);
+        let loaded_from = versions_if_old_enough(versions);
         let value = Arc::new(load()?);
         Ok(Self {
             files,
@@ -59,6 +79,7 @@ impl<T> Reloadable<T> {
                 value,
                 loaded_from,
                 reported: Vec::new(),
+                outlines,
             }),
         })
     }
@@ -66,6 +87,10 @@ impl<T> Reloadable<T> {
     /// Returns the value, reloaded if its files have changed. If they are unusable, returns the last valid
     /// value.
     pub fn get_or_reload(&self) -> Arc<T> {
+        self.get_or_reload_at(SystemTime::now())
+    }
+
+    fn get_or_reload_at(&self, time: SystemTime) -> Arc<T> {
         // The value behind a poisoned lock is still a good one.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // The TLS files are small and in the page cache, so this thread may read them. Others need the same
@@ -73,19 +98,47 @@ impl<T> Reloadable<T> {
         let now = read_file_versions(&self.files);
         if current.loaded_from.as_ref() != Some(&now) {
             // A failed reload is retried at each call: its cause may be something else than these files.
-            match (self.load)() {
-                Ok(value) => {
+            let outlines = read_outlines(&self.files, &now);
+            let loaded = self.load_if_complete(&current.outlines, &outlines, time);
+            match loaded {
+                // A file that has changed meanwhile may have been read halfway.
+                Ok(Some(value)) if read_file_versions(&self.files) == now => {
                     current.value = Arc::new(value);
+                    current.outlines = outlines;
                     current.loaded_from = versions_if_old_enough(now);
                 }
                 Err(error) if current.reported != now => {
                     warn!(%error, "cannot load changed TLS files, keeping the previous ones");
                     current.reported = now;
                 }
-                Err(_) => {}
+                Ok(_) | Err(_) => {}
             }
         }
         Arc::clone(&current.value)
+    }
+
+    /// Returns `None` while a file may still be growing.
+    fn load_if_complete(
+        &self,
+        before: &[Option<FileOutline>],
+        after: &[Option<FileOutline>],
+        time: SystemTime,
+    ) -> Result<Option<T>, FileError> {
+        let value = (self.load)()?;
+        for (file, outlines) in self.files.iter().zip(before.iter().zip(after)) {
+            let (Some(before), Some(after)) = outlines else {
+                continue;
+            };
+            if after.ends_inside_block && !before.ends_inside_block {
+                let problem = Problem::new("the file ends inside a PEM block", "write all of it");
+                return Err(FileError::invalid(file, problem));
+            }
+            let is_in_place = after.version.inode == before.version.inode;
+            if is_in_place && after.blocks < before.blocks && !after.version.has_settled(time) {
+                return Ok(None);
+            }
+        }
+        Ok(Some(value))
     }
 }
 
@@ -96,6 +149,28 @@ impl<T> std::fmt::Debug for Reloadable<T> {
             .field("files", &self.files)
             .finish_non_exhaustive()
     }
+}
+
+impl FileVersion {
+    fn has_settled(self, time: SystemTime) -> bool {
+        let changed = Duration::new(self.changed.0.max(0) as u64, self.changed.1 as u32);
+        // The clock of a file server may be ahead, which must not hold back the file for long.
+        let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        time.abs_diff(changed) >= SETTLING_TIME
+    }
+}
+
+fn read_outlines(files: &[PathBuf], versions: &[Option<FileVersion>]) -> Vec<Option<FileOutline>> {
+    let outline = |(file, version): (&PathBuf, &Option<FileVersion>)| {
+        let version = (*version)?;
+        let content = PemFile::parse(&fs::read(file).ok()?);
+        Some(FileOutline {
+            version,
+            blocks: content.blocks.len(),
+            ends_inside_block: content.ends_inside_block,
+        })
+    };
+    files.iter().zip(versions).map(outline).collect()
 }
 
 /// Returns `None` if a file is so new that another change could leave its timestamp the same.
@@ -126,8 +201,32 @@ fn read_file_versions(files: &[PathBuf]) -> Vec<Option<FileVersion>> {
 mod tests {
     use std::fs;
 
-    use super::{FileError, Reloadable};
+    use super::{FileError, PemFile, Reloadable, SETTLING_TIME, SystemTime};
     use crate::Problem;
+
+    /// Guards against a bundle that locks out the holders of its second CA while it is being written.
+    #[test]
+    fn half_written_bundle_is_not_used() {
+        const BLOCK: &str = "-----BEGIN A-----\nAAAA\n-----END A-----\n";
+        let file = std::env::temp_dir().join(format!("kvorum-bundle-{}", std::process::id()));
+        let path = file.clone();
+        let load = move || Ok(PemFile::parse(&fs::read(&path).unwrap()).blocks.len());
+        fs::write(&file, BLOCK.repeat(3)).unwrap();
+        let blocks = Reloadable::new(vec![file.clone()], load).unwrap();
+        // The number of blocks in use right after a write, and once the file has been left alone.
+        let write = |text: String| {
+            fs::write(&file, text).unwrap();
+            let written: SystemTime = fs::metadata(&file).unwrap().modified().unwrap();
+            [written, written + 2 * SETTLING_TIME].map(|time| *blocks.get_or_reload_at(time))
+        };
+        assert_eq!(write(BLOCK.repeat(2) + &BLOCK[..20]), [3, 3]);
+        assert_eq!(write(BLOCK.repeat(2)), [3, 2]);
+        assert_eq!(write(BLOCK.repeat(4)), [4, 4]);
+        fs::write(file.with_extension("new"), BLOCK).unwrap();
+        fs::rename(file.with_extension("new"), &file).unwrap();
+        assert_eq!(*blocks.get_or_reload(), 1);
+        fs::remove_file(file).unwrap();
+    }
 
     #[test]
     fn changed_tls_file_is_reloaded_unless_invalid_or_missing() {
