@@ -132,6 +132,7 @@ fn open_audit_log(config: &Config, metrics: &Arc<Metrics>) -> anyhow::Result<Opt
     AuditLog::open(
         path,
         &config.log.rotation_json,
+        &[Path::new(&config.data_dir), &config.wal_directory()],
         excluded.collect(),
         Arc::clone(metrics),
     )

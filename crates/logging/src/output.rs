@@ -6,6 +6,7 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
@@ -66,14 +67,24 @@ impl LogOutput {
     }
 }
 
+/// The file system that has `path`, or would have it once it is created.
+fn device_of(path: &Path) -> Option<u64> {
+    let path = std::path::absolute(path).ok()?;
+    let found = path.ancestors().find_map(|it| it.metadata().ok())?;
+    Some(found.dev())
+}
+
 impl LogFile {
     /// Opens the file, or creates it for its owner only. `rotation_json` is a value of `--log-rotation-config-json`.
-    /// A device or pipe is not rotated.
+    /// A device or pipe is not rotated. Rotated files do not fill a disk that holds one of the `data` directories.
     ///
     /// # Errors
     /// The settings are invalid, or the file cannot be opened.
-    pub fn open(path: &Path, rotation_json: &str) -> io::Result<Self> {
-        let policy = RotationPolicy::parse(rotation_json).map_err(io::Error::other)?;
+    pub fn open(path: &Path, rotation_json: &str, data: &[&Path]) -> io::Result<Self> {
+        let mut policy = RotationPolicy::parse(rotation_json).map_err(io::Error::other)?;
+        if device_of(path).is_some_and(|disk| data.iter().any(|it| device_of(it) == Some(disk))) {
+            policy = policy.on_disk_of_store();
+        }
         Self::open_rotating(path, policy)
     }
 

@@ -60,16 +60,18 @@ pub(crate) struct BufferGuard<'a>(&'a Shared, MutexGuard<'a, State>);
 
 impl AuditLog {
     /// Opens the file and starts its writer. Writes that change only keys with `excluded` prefixes get no line.
+    /// Old files give way on the disks of the member's `data` directories.
     ///
     /// # Errors
     /// `rotation_json` is invalid, or the file cannot be read or opened.
     pub fn open(
         path: &Path,
         rotation_json: &str,
+        data: &[&Path],
         excluded: Vec<Vec<u8>>,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let mut file = LogFile::open(path, rotation_json)?;
+        let mut file = LogFile::open(path, rotation_json, data)?;
         let tail = read_tail(path)?;
         // A crash may have cut the last line.
         let is_cut = tail.last().is_some_and(|byte| *byte != b'\n');

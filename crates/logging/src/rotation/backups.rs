@@ -48,7 +48,15 @@ impl LogBackups {
         for (newer, time) in times.into_iter().rev().enumerate().rev() {
             let path = self.backup_path(time);
             let age_days = (now - time).num_days().try_into().unwrap_or(0);
-            if reaches(newer as u64, self.policy.backups_max)
+            let lacks_space = self.lacks_space()?;
+            if lacks_space {
+                tracing::warn!(
+                    path = %path.display(),
+                    "removing an old log file, because the disk of the data is nearly full"
+                );
+            }
+            if lacks_space
+                || reaches(newer as u64, self.policy.backups_max)
                 || reaches(age_days, self.policy.age_days_max)
             {
                 remove_if_exists(&path.with_added_extension("gz"))?;
@@ -58,6 +66,16 @@ impl LogBackups {
             }
         }
         Ok(())
+    }
+
+    fn lacks_space(&self) -> io::Result<bool> {
+        if self.policy.free_bytes_min == 0 {
+            return Ok(false);
+        }
+        let disk = rustix::fs::statvfs(self.log.with_file_name(""))?;
+        // Some file systems report no size at all.
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        Ok(disk.f_blocks > 0 && free_bytes < self.policy.free_bytes_min)
     }
 
     fn log_file_stem(&self) -> &OsStr {

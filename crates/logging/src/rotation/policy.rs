@@ -4,6 +4,8 @@ use serde_json::Value;
 
 const MEBIBYTE: u64 = 1024 * 1024;
 const FILE_BYTES_DEFAULT: u64 = 100 * MEBIBYTE;
+/// What a log leaves to the store on the same disk. A member refuses writes only far below this.
+const STORE_FREE_BYTES_MIN: u64 = 512 * MEBIBYTE;
 
 /// When the log file is rotated, and which backups are kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +18,8 @@ pub(crate) struct RotationPolicy {
     /// Rotated log files are named in local time instead of UTC.
     pub(super) local_time: bool,
     pub(super) compress: bool,
+    /// The oldest rotated files are removed while their disk has less free space than this.
+    pub(super) free_bytes_min: u64,
 }
 
 impl RotationPolicy {
@@ -53,5 +57,14 @@ impl RotationPolicy {
             policy.file_bytes_max = FILE_BYTES_DEFAULT;
         }
         Ok(policy)
+    }
+
+    /// Lets old files give way to the store, unless the operator has said which to keep.
+    pub(crate) fn on_disk_of_store(mut self) -> Self {
+        if self.backups_max == 0 && self.age_days_max == 0 {
+            // The next file grows to its full size before the disk is looked at again.
+            self.free_bytes_min = STORE_FREE_BYTES_MIN.saturating_add(self.file_bytes_max);
+        }
+        self
     }
 }

@@ -76,6 +76,36 @@ fn cleanup_removes_only_surplus_and_expired_log_backups() {
     }
 }
 
+/// Guards against an audit log whose old files stop the cluster's writes.
+#[test]
+fn backups_give_way_to_the_store_only_when_space_is_short() {
+    // No disk has space for a file of this size.
+    for (json, is_beside_store, is_kept) in [
+        (r#"{"maxsize": 9000000000000}"#, true, false),
+        (r#"{"maxsize": 9000000000000}"#, false, true),
+        (r#"{"maxsize": 9000000000000, "maxbackups": 1}"#, true, true),
+    ] {
+        let scratch = TempDir::new().unwrap();
+        let old = scratch.path().join("a-2020-01-01T00-00-00.000.log");
+        fs::write(&old, "text").unwrap();
+        let policy = RotationPolicy::parse(json).unwrap();
+        let mut backups = LogBackups {
+            log: scratch.path().join("a.log"),
+            policy: RotationPolicy {
+                free_bytes_min: 1,
+                ..policy
+            },
+        };
+        backups.prune_and_compress(backups.now()).unwrap();
+        assert!(old.exists(), "{json}");
+        if is_beside_store {
+            backups.policy = policy.on_disk_of_store();
+        }
+        backups.prune_and_compress(backups.now()).unwrap();
+        assert_eq!(old.exists(), is_kept, "{json}");
+    }
+}
+
 #[test]
 fn invalid_log_rotation_settings_name_the_cause() {
     for (json, cause) in [
