@@ -81,6 +81,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// `InvalidAuthToken` if the token is unknown or expired, even if the call also has a valid certificate.
+    /// `AuthOldRevision` for a JWT whose password is no longer in force.
     pub fn identify_user(
         &self,
         credentials: CallCredentials<'_>,
@@ -99,9 +100,13 @@ impl Authenticator {
             TokenProvider::Disabled => None,
             TokenProvider::Simple(tokens) => tokens
                 .validate_and_refresh(token, Instant::now())
-                .map(current),
+                .map(|name| CallUser::logged_in(name, status.revision, None)),
             TokenProvider::Jwt(tokens) => tokens.verify_token(token, SystemTime::now()),
         };
+        // Calls about keys get this error for any outdated JWT, so clients know that they have to log in again.
+        if (user.as_ref()).is_some_and(|it| it.has_outlived_password(store)) {
+            return Err(RequestError::AuthOldRevision);
+        }
         user.ok_or_else(|| {
             warn!(
                 token_fingerprint = token_fingerprint_for_log(token),

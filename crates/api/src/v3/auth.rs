@@ -162,7 +162,7 @@ async fn log_in(
             TokenProvider::Disabled => return Err(RequestError::AuthFailed),
             TokenProvider::Simple(_) => issue_simple_token(member, name).await?,
             TokenProvider::Jwt(jwt) => {
-                jwt.issue(name, store().status().revision, SystemTime::now())?
+                jwt.issue(name, &hash, store().status().revision, SystemTime::now())?
             }
         };
         if store().password_hash_for_login(name)? == hash {

@@ -1,5 +1,7 @@
 //! JSON Web Tokens with the claims `username`, `revision` and `exp`.
 //!
+//! Ours also have `kvorum_password`, which etcd ignores. It ends them when the password changes.
+//!
 //! Key files may change while the member runs. The new key signs from then on. The old one still verifies for one TTL,
 //! until the last token that it signed has expired, so no request fails.
 //!
@@ -24,7 +26,7 @@ use serde_json::json;
 use tracing::{info, warn};
 
 use crate::options::{AuthConfigError, JwtOptions};
-use crate::user::CallUser;
+use crate::user::{CallUser, password_mark};
 use key::{JwtKey, JwtKeyFileContents};
 
 /// Maximum number of cached JWT verifications. A full cache is emptied.
@@ -60,6 +62,8 @@ struct Claims {
     revision: f64,
     exp: Option<f64>,
     nbf: Option<f64>,
+    /// The mark of the password, in hex.
+    kvorum_password: Option<String>,
 }
 
 impl JwtIssuerAndVerifier {
@@ -77,19 +81,22 @@ impl JwtIssuerAndVerifier {
         })
     }
 
-    /// Issues a JWT for a user at an auth revision.
+    /// Issues a JWT for a user who has this `password_hash` at an auth revision.
     ///
     /// # Errors
     /// `VerifyOnlyKey` if no private key is configured.
     pub fn issue(
         &self,
         user: &str,
+        password_hash: &[u8],
         revision: u64,
         now: SystemTime,
     ) -> Result<String, RequestError> {
         let expiry = unix_seconds(now + self.options.ttl) as u64;
         let header = json!({"alg": self.options.method, "typ": "JWT"});
-        let claims = json!({"exp": expiry, "revision": revision, "username": user});
+        let mark = format!("{:016x}", password_mark(password_hash));
+        let claims =
+            json!({"exp": expiry, "kvorum_password": mark, "revision": revision, "username": user});
         let message = [header, claims]
             .map(|part| BASE64.encode(part.to_string()))
             .join(".");
@@ -112,7 +119,8 @@ impl JwtIssuerAndVerifier {
         if !(claims.nbf.unwrap_or(0.0)..expiry).contains(&seconds) {
             return None;
         }
-        let user = CallUser::new(claims.username.into(), claims.revision as u64);
+        let password = (claims.kvorum_password).and_then(|it| u64::from_str_radix(&it, 16).ok());
+        let user = CallUser::logged_in(claims.username.into(), claims.revision as u64, password);
         let mut cache = self
             .verified
             .write()

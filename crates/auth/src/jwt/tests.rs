@@ -49,7 +49,7 @@ fn jwt_requires_valid_key_algorithm_claims_and_time() {
         ("key", "HS256", &format!(r#"{ANN},"nbf":51"#), false),
     ] {
         let user = tokens.verify_token(&build_signed_jwt(secret, algorithm, claims), unix_time(50));
-        let expected = is_valid.then(|| CallUser::new("ann".into(), 3));
+        let expected = is_valid.then(|| CallUser::logged_in("ann".into(), 3, None));
         assert_eq!(user, expected, "{secret} {algorithm} {claims}");
     }
 }
@@ -57,7 +57,7 @@ fn jwt_requires_valid_key_algorithm_claims_and_time() {
 #[test]
 fn cached_jwt_expires_on_time() {
     let (tokens, _file) = hs256_tokens_with_secret("key");
-    let token = tokens.issue("ann", 3, unix_time(0)).unwrap();
+    let token = tokens.issue("ann", b"hash", 3, unix_time(0)).unwrap();
     assert!(
         tokens
             .verify_token(token.as_bytes(), unix_time(99))

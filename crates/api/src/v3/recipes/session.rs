@@ -38,7 +38,7 @@ pub(super) fn recipe_error_status(error: RequestError) -> Status {
 const LEASE_TTL_SECONDS: i64 = 60;
 
 /// One lock or election call. The caller is identified once, so a waiter outlives its token but not its
-/// permissions.
+/// permissions or its password.
 #[derive(Clone)]
 pub(in crate::v3) struct RecipeCallContext {
     pub(super) api: Arc<GrpcApi>,
@@ -60,6 +60,10 @@ impl RecipeCallContext {
             .user
             .as_ref()
             .map_err(|denied| recipe_error_status(*denied))?;
+        let member = &self.api.member;
+        if member.with_read_view(|view| user.has_outlived_password(&view.cluster.auth)) {
+            return Err(recipe_error_status(RequestError::InvalidAuthToken));
+        }
         Ok(user.principal())
     }
 

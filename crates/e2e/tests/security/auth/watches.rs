@@ -1,4 +1,4 @@
-//! Tests that watchers and lock waiters are canceled when their user loses the permission.
+//! Tests that watchers and lock waiters are canceled when their user loses the permission or the password.
 
 use kvorum_e2e::grpc::RawGrpcStream;
 use kvorum_e2e::peers::ServerUnderTest;
@@ -6,7 +6,7 @@ use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::authpb::permission::Type::{Read, Readwrite, Write};
 use kvorum_proto::etcdserverpb::{RangeResponse, WatchResponse};
 
-use crate::auth::client::{self, AuthClient, PASSWORD, WATCH_DENIED, next_response};
+use crate::auth::client::{self, AuthClient, WATCH_DENIED, next_response};
 use crate::auth::requests::*;
 
 /// Returns the watch ID and a summary of the next response.
@@ -39,8 +39,6 @@ fn watcher_is_canceled_before_first_forbidden_event() {
         stream.send(&watch_request("other", "")).expect("sent");
         assert_eq!(next_watch_summary(&mut stream), "0 created");
         assert_eq!(next_watch_summary(&mut stream), "1 created");
-        // A password change invalidates the token, but not the permission.
-        root.assert_ok(change_password(user, PASSWORD, ""));
         root.assert_ok(put("a"));
         assert_eq!(next_watch_summary(&mut stream), "0 event");
         root.assert_ok(loss);
@@ -54,6 +52,52 @@ fn watcher_is_canceled_before_first_forbidden_event() {
         };
         assert_eq!(next_watch_summary(&mut stream), format!("1 {other}"));
     }
+}
+
+#[test]
+fn streams_and_jwts_end_with_their_password() {
+    let folder = kvorum_e2e::server::create_temp_dir();
+    let key = folder.join("jwt.key");
+    std::fs::write(&key, [b'k'; 32]).expect("a writable folder");
+    let jwt = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        key.display()
+    );
+    for flags in [&[][..], &[&*jwt]] {
+        let (_server, root) =
+            client::start_with_auth(ServerUnderTest::Kvorum, flags).expect("Kvorum is built");
+        for user in ["ann", "bob"] {
+            root.add_user(user, &[(Readwrite, "a", "b")]);
+        }
+        let (ann, bob) = (root.login("ann"), root.login("bob"));
+        let [mut leaked, mut other] = [&ann, &bob].map(|it| it.start_call(&watch("a", "")));
+        assert_eq!(next_watch_summary(&mut leaked), "0 created");
+        assert_eq!(next_watch_summary(&mut other), "0 created");
+        bob.assert_ok(grant_lease(1, 3600));
+        bob.assert_ok(grant_lease(2, 3600));
+        bob.assert_ok(lock("a", 1));
+        let mut queue = bob.start_call(&watch("a/", "a0"));
+        assert_eq!(next_watch_summary(&mut queue), "0 created");
+        let mut waiter = ann.start_call(&lock("a", 2));
+        assert_eq!(next_watch_summary(&mut queue), "0 event");
+
+        root.assert_ok(change_password("ann", "other", ""));
+        root.login("root").assert_ok(put("a"));
+        assert_eq!(
+            next_response::<WatchResponse>(&mut leaked),
+            Err("code 14: etcdserver: the password of the user has changed".to_owned())
+        );
+        assert_eq!(
+            next_response::<()>(&mut waiter),
+            Err("code 2: etcdserver: invalid auth token".to_owned())
+        );
+        assert_eq!(next_watch_summary(&mut other), "0 event");
+        // This call is not about keys, so the auth revision in a JWT does not count for it.
+        let status = rpc("Maintenance/Status", ());
+        assert_ne!(ann.call_status(&status), client::OK);
+        assert_eq!(bob.call_status(&status), client::OK);
+    }
+    std::fs::remove_dir_all(folder).expect("a removable folder");
 }
 
 #[test]
