@@ -6,6 +6,8 @@ use std::ffi::OsString;
 use std::ops::Range;
 use std::os::unix::ffi::OsStringExt as _;
 
+use kvorum_proto::comment;
+
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A line that is neither empty nor a comment, with those that continue it.
@@ -96,8 +98,23 @@ fn find_mistake(line: &[u8], value: Option<&[u8]>) -> Option<&'static str> {
         Some(Ok(value)) if swallows(value) => {
             "its value includes the next setting, so a quote is open or a line break is missing"
         }
+        Some(Ok(value))
+            if has_comment_behind_quote(line) && comment::remove(value.as_ref()).is_none() =>
+        {
+            "systemd joins its comment to the value, so put the comment on a line of its own"
+        }
         Some(Ok(_)) => return None,
     })
+}
+
+fn has_comment_behind_quote(line: &[u8]) -> bool {
+    let value = line.splitn(2, |it| *it == b'=').nth(1).unwrap_or_default();
+    let [quote @ (b'"' | b'\''), rest @ ..] = value.trim_ascii_start() else {
+        return false;
+    };
+    let mut parts = rest.splitn(2, |it| it == quote);
+    let is_closed = parts.next().is_some_and(|it| !it.ends_with(b"\\"));
+    is_closed && (parts.next()).is_some_and(|it| it.trim_ascii_start().starts_with(b"#"))
 }
 
 /// The variables that `lines` set. Later ones override earlier ones.
@@ -166,6 +183,21 @@ fn take_value(rest: &mut &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::{find_ineffective, parse, variables};
+
+    #[test]
+    fn comment_that_systemd_joins_to_the_value_is_a_mistake() {
+        for (line, count) in [
+            ("A=\"a\" #b", 1),
+            ("A = 'a'\t#b c", 1),
+            ("A=\"a\" # b", 0),
+            ("A=\"a#b\"", 0),
+            ("A=\"a\\\"#b\"", 0),
+            ("A=a#b", 0),
+        ] {
+            let (mistakes, _) = find_ineffective(&parse("file", line.as_bytes()));
+            assert_eq!(mistakes.len(), count, "{line}");
+        }
+    }
 
     #[test]
     fn files_are_read_as_systemd_reads_them() {

@@ -7,8 +7,8 @@
 //!
 //! Source: go1.24 `flag/flag.go` (`FlagSet.parseOne`).
 
-use std::collections::BTreeSet;
-use std::ffi::OsStr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_logging::LogLine;
@@ -24,6 +24,8 @@ pub(super) struct ParsedCommandLine {
     pub(super) set: BTreeSet<&'static str>,
     /// Names of the flags whose value is invalid.
     pub(super) invalid: BTreeSet<&'static str>,
+    /// The values of the `kvorum-*` flags.
+    own_values: BTreeMap<&'static str, OsString>,
     /// In the order of the arguments.
     pub(super) errors: Vec<CommandLineError>,
     pub(super) warnings: Vec<LogLine>,
@@ -92,6 +94,20 @@ impl ParsedCommandLine {
 
     fn set_flag(&mut self, flag: &SettingName, value: &OsStr, config: &mut Config) {
         let value = &comments::remove_from_value(flag, value, &mut self.warnings);
+        // Of etcd's flags the last value wins, which units and scripts rely on.
+        if names::is_own(flag.name)
+            && let Some(first) = self.own_values.insert(flag.name, value.clone())
+            && first != *value
+        {
+            let text = format!(
+                "flag is given twice, but takes only one value: -{}",
+                flag.name
+            );
+            return self.add_usage_error(
+                text,
+                "give it once; separate the items of a list with commas",
+            );
+        }
         let parse = |config: &mut Config| flag.kind.parse_into(config, value);
         if let Err(error) = flag.store(config, &mut self.set, parse) {
             self.invalid.insert(flag.name);

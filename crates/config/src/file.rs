@@ -161,11 +161,6 @@ impl ParsedConfigFile {
     }
 }
 
-/// etcd's keys are read as leniently as etcd reads them. Ours need not be.
-fn is_own_key(key: &str) -> bool {
-    key.starts_with("kvorum-")
-}
-
 fn repeated_own_keys(entries: &[YamlMapEntry]) -> impl Iterator<Item = ConfigFileError> {
     let mut lines = BTreeMap::new();
     entries.iter().filter_map(move |entry| {
@@ -173,7 +168,7 @@ fn repeated_own_keys(entries: &[YamlMapEntry]) -> impl Iterator<Item = ConfigFil
         let first = entry.repeated_line.or(lines.insert(key.clone(), line))?;
         let text =
             format!("configuration file: line {line}: key {key:?} is already set in line {first}");
-        is_own_key(&key).then(|| ConfigFileError::new(text, "remove one of the two"))
+        names::is_own(&key).then(|| ConfigFileError::new(text, "remove one of the two"))
     })
 }
 
@@ -305,7 +300,7 @@ fn expect_integer<T: TryFrom<i128>>(
     let Some(ScalarValue::Integer(number)) = node.typed_value_ignoring_quotes() else {
         return Err(wrong_type_error(key, expected, node));
     };
-    if is_own_key(key) && node.scalar_text().is_some_and(yaml::is_misread_number) {
+    if names::is_own(key) && node.scalar_text().is_some_and(yaml::is_misread_number) {
         return Err(wrong_type_error(
             key,
             "a number without a dot or a leading zero",

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Each flag is defined by one row of the [flag table](flags). Flags override environment variables, which
-//! override defaults. A configuration file replaces both flags and variables.
+//! override defaults. A configuration file replaces both flags and variables; see `beside_file` for our own.
 //!
 //! [`parse`] reads no clock and writes nothing; it returns its log lines to the caller. In the resulting
 //! [`Config`]:
@@ -21,6 +21,7 @@
 //! (`startEtcdOrProxyV2`).
 
 mod arguments;
+mod beside_file;
 mod changed;
 mod check;
 mod cluster;

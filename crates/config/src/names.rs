@@ -94,6 +94,11 @@ pub(super) fn old() -> impl Iterator<Item = SettingName> {
         })
 }
 
+/// Whether a flag or key is one that etcd lacks. etcd's are read as leniently as etcd reads them; ours need not be.
+pub(super) fn is_own(name: &str) -> bool {
+    name.starts_with("kvorum-")
+}
+
 pub(super) fn find(name: &str) -> Option<SettingName> {
     all().find(|setting| setting.name == name)
 }

@@ -133,7 +133,7 @@ pub struct Config {
     pub tls_min_version: String,
     /// Highest TLS version; empty means the library's.
     pub tls_max_version: String,
-    /// Origins allowed by CORS; `*` allows all.
+    /// The origins of the web pages that may call the client ports; `*` allows all.
     pub cors: BTreeSet<String>,
     /// Host headers allowed without TLS; `*` allows all.
     pub host_whitelist: BTreeSet<String>,
@@ -387,6 +387,25 @@ impl V2ProxyConfig {
 }
 
 impl Config {
+    /// The hosts in the client URLs, and those that `--host-whitelist` names. Its default `*` names none.
+    #[must_use]
+    pub fn client_host_names(&self) -> Vec<String> {
+        let urls = (self.advertise_client_urls.iter())
+            .chain(&self.listen_client_urls)
+            .chain(&self.listen_client_http_urls);
+        let listed = self.host_whitelist.iter().filter(|name| *name != "*");
+        let names = urls.map(|url| url.host().to_owned()).chain(listed.cloned());
+        names.filter(|name| !name.is_empty()).collect()
+    }
+
+    /// Whether a client URL admits only callers with a certificate.
+    #[must_use]
+    pub fn requires_client_certificates(&self) -> bool {
+        let mut urls = (self.listen_client_urls.iter()).chain(&self.listen_client_http_urls);
+        (self.client_tls.client_cert_auth || !self.client_tls.trusted_ca_file.is_empty())
+            && urls.any(Url::is_tls)
+    }
+
     /// Whether to print a recovery plan instead of starting.
     #[must_use]
     pub fn plans_recovery(&self) -> bool {

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use kvorum_logging::LogLine;
 
 use super::arguments::ParsedCommandLine;
+use super::beside_file::SettingsBesideFile;
 use super::file::{self, ConfigFileError};
 use super::problem::Problem;
 use super::settings::Config;
@@ -22,16 +23,13 @@ pub(super) struct SettingsReadOutcome {
     pub(super) notices: Vec<LogLine>,
     /// Environment variables whose flag is set too.
     pub(super) conflicts: Vec<String>,
-    /// The variables, and flags by the names of their variables, that the configuration file overrules.
+    /// etcd's variables, and its flags by the names of their variables, that the configuration file overrules.
     pub(super) overruled: Vec<String>,
     variable_problems: Vec<Problem>,
     pub(super) file_errors: Vec<ConfigFileError>,
     /// The configuration file could not be read or parsed, so nothing is known about the member.
     pub(super) is_file_unusable: bool,
 }
-
-/// Prefixes of the variables that count beside a configuration file; see `keep_flags_beside_file`.
-const ONE_TIME_VARIABLES: [&str; 2] = ["ETCD_KVORUM_RECOVER", "ETCD_KVORUM_RESTORE"];
 
 impl SettingsReadOutcome {
     /// The problems with variables and keys, except for `conflicts`.
@@ -60,36 +58,17 @@ pub(super) fn read_variables_or_file(
     }
     let has_file = !config.config_file.is_empty();
     let mut read = if has_file {
-        let is_one_time = |name: &OsString| {
-            ONE_TIME_VARIABLES
-                .iter()
-                .any(|it| name.as_encoded_bytes().starts_with(it.as_bytes()))
-        };
-        let one_time = Vec::from_iter(
-            variables
-                .iter()
-                .filter(|(name, _)| is_one_time(name))
-                .cloned(),
-        );
-        let problems =
-            environment::set_flags_from_environment(&one_time, &command_line.set, config).problems;
         let names = variables
             .iter()
             .map(|(name, _)| name.to_string_lossy().into_owned());
         let given = names.chain(command_line.set.iter().map(|it| flags::variable_name(it)));
         let is_overruled = |name: &String| {
-            let counts = [
-                "ETCD_CONFIG_FILE",
-                "ETCD_KVORUM_CHECK",
-                "ETCD_KVORUM_DB_MARKER",
-            ]
-            .contains(&&**name);
-            name.starts_with("ETCD_") && !counts && !is_one_time(&name.into())
+            name.starts_with("ETCD_") && !name.contains("KVORUM") && name != "ETCD_CONFIG_FILE"
         };
+        let beside = SettingsBesideFile::read(config.clone(), &command_line.set, variables);
         SettingsReadOutcome {
-            variable_problems: problems,
             overruled: given.filter(is_overruled).collect(),
-            ..replace_config_from_file(config)
+            ..replace_config_from_file(config, beside)
         }
     } else {
         read_environment(command_line, variables, config)
@@ -143,9 +122,11 @@ fn read_environment(
     sources
 }
 
-fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
+fn replace_config_from_file(
+    config: &mut Config,
+    beside: SettingsBesideFile,
+) -> SettingsReadOutcome {
     let path = std::mem::take(&mut config.config_file);
-    let given = config.clone();
     // A configuration file replaces all command-line flags, so start again from the defaults.
     *config = Config::defaults();
     config.config_file.clone_from(&path);
@@ -160,7 +141,7 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
         }
     };
     super::unknown_keys::judge_all(&mut read, config);
-    keep_flags_beside_file(given, config);
+    let variable_problems = beside.apply(config, &read.set);
     let line = LogLine::info(
         "loaded server configuration, other configuration command line flags and environment \
          variables will be ignored if provided",
@@ -179,24 +160,8 @@ fn replace_config_from_file(config: &mut Config) -> SettingsReadOutcome {
         set: read.set,
         invalid: read.invalid,
         notices,
+        variable_problems,
         file_errors: read.errors,
         ..SettingsReadOutcome::default()
-    }
-}
-
-/// Nobody should have to write a recovery or a restore into the file. The marker is set for an image or a start
-/// script, whose file may not be the operator's to change.
-fn keep_flags_beside_file(given: Config, config: &mut Config) {
-    config.kvorum_db_marker |= given.kvorum_db_marker;
-    if !given.kvorum_recover.is_empty() {
-        config.kvorum_recover = given.kvorum_recover;
-    }
-    if !given.kvorum_restore.is_empty() {
-        config.kvorum_restore = given.kvorum_restore;
-        config.kvorum_restore_to_time = given.kvorum_restore_to_time;
-        config.kvorum_restore_to_revision = given.kvorum_restore_to_revision;
-        config.kvorum_restore_identity = given.kvorum_restore_identity;
-        config.kvorum_restore_chain = given.kvorum_restore_chain;
-        config.kvorum_restore_until = given.kvorum_restore_until;
     }
 }

@@ -4,6 +4,7 @@ mod check;
 mod comments;
 mod files;
 mod old_names;
+mod own_settings;
 mod reference;
 
 use std::collections::BTreeMap;
@@ -184,6 +185,8 @@ fn flag_table_matches_etcd_flags_and_defaults() {
     );
     for flag in current {
         let (variable, default) = rows[flag.name];
+        // etcd lets every web page read and write.
+        let default = if flag.name == "cors" { "" } else { default };
         assert_eq!(flag.env_var_name(), variable);
         let (mut ours, mut expected) = (Config::defaults(), Config::defaults());
         flag.kind.set_default(&mut expected, default);

@@ -66,6 +66,7 @@ pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<
     check_bootstrap_and_discovery_flags(config, &mut found);
     check_raft_timing(config, &mut found);
     check_recovery(config, &mut found);
+    check_backup_url_for_comment(config, &mut found);
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
         found.add(
             InvalidConfig::ADVERTISE_MISSING,
@@ -75,7 +76,7 @@ pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<
     check_compaction_tracing_and_feature_gates(config, lines, &mut found);
     check_tls_versions(config, &mut found);
     check_listener_tls_and_url_conflicts(config, &mut found);
-    check_auto_tls_conflicts(&config.client_tls, &mut found);
+    check_auto_tls_conflicts(config, &mut found);
     check_certificate_flags_are_consistent(&config.client_tls, "", &mut found);
     check_certificate_flags_are_consistent(&config.peer_tls, "peer-", &mut found);
     found.add_error(
@@ -104,6 +105,19 @@ impl Problems {
         if let Err(error) = result {
             self.add(error.to_string(), remedy);
         }
+    }
+}
+
+/// systemd turns `"s3://backups/prod" #nightly` into a URL with another prefix, where no restore would look.
+fn check_backup_url_for_comment(config: &Config, found: &mut Problems) {
+    let url = &config.kvorum_backup_url;
+    let has_word = (url.split('#').skip(1)).any(|it| it.starts_with(char::is_alphabetic));
+    let is_folder = std::path::Path::new(url.trim_start_matches("file://")).exists();
+    if has_word && !is_folder && config.config_file.is_empty() {
+        found.add(
+            "--kvorum-backup-url seems to end with a comment, which begins at its '#'",
+            "put the comment on a line of its own; only a configuration file can give a URL with such a '#'",
+        );
     }
 }
 
@@ -465,23 +479,38 @@ fn check_listener_tls_and_url_conflicts(config: &Config, found: &mut Problems) {
     }
 }
 
-/// Refuses `--auto-tls` with flags that restrict clients. etcd ignores those flags then and accepts every client.
-fn check_auto_tls_conflicts(client: &ServerTlsFlags, found: &mut Problems) {
-    let ignored = [
-        ("--client-cert-auth", client.client_cert_auth),
-        ("--trusted-ca-file", !client.trusted_ca_file.is_empty()),
-        ("--client-crl-file", !client.crl_file.is_empty()),
-        (
-            "--client-cert-allowed-hostname",
-            !client.allowed_hostnames.is_empty(),
-        ),
+/// Refuses `--auto-tls` and `--peer-auto-tls` with flags that restrict callers. etcd ignores those flags then and
+/// accepts every caller.
+fn check_auto_tls_conflicts(config: &Config, found: &mut Problems) {
+    let ports = [
+        (&config.client_tls, "", "client"),
+        (&config.peer_tls, "peer-", "peer"),
     ];
-    for (flag, is_set) in ignored {
-        if is_set && client.auto && client.is_empty() {
-            found.add(
-                format!("{flag} cannot be used with --auto-tls, which does not verify clients; use --cert-file and --key-file"),
-                format!("set --cert-file and --key-file to verify clients, or remove {flag} to accept all of them"),
-            );
+    for (tls, prefix, role) in ports {
+        let ignored = [
+            (format!("{prefix}client-cert-auth"), tls.client_cert_auth),
+            (
+                format!("{prefix}trusted-ca-file"),
+                !tls.trusted_ca_file.is_empty(),
+            ),
+            (format!("{role}-crl-file"), !tls.crl_file.is_empty()),
+            (
+                format!("{role}-cert-allowed-cn"),
+                role == "peer" && !tls.allowed_cns.is_empty(),
+            ),
+            (
+                format!("{role}-cert-allowed-hostname"),
+                !tls.allowed_hostnames.is_empty(),
+            ),
+        ];
+        let files = format!("--{prefix}cert-file and --{prefix}key-file");
+        for (flag, is_set) in ignored {
+            if is_set && tls.auto && tls.is_empty() {
+                found.add(
+                    format!("--{flag} cannot be used with --{prefix}auto-tls, which does not verify {role}s; use {files}"),
+                    format!("set {files} to verify {role}s, or remove --{flag} to accept all of them"),
+                );
+            }
         }
     }
 }

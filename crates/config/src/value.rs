@@ -203,7 +203,8 @@ impl FlagValueType {
 /// Rejects a nonexistent path that looks mistyped, or the member would silently start with a new, empty
 /// directory. An existing path is always accepted.
 fn reject_path_with_stray_characters(path: &OsStr) -> Result<(), String> {
-    match describe_stray_characters(path) {
+    let attached = || comment::seems_attached_to_path(path).then_some("a trailing comment");
+    match describe_stray_characters(path).or_else(attached) {
         Some(what) if !Path::new(path).exists() => Err(format!(
             "the path does not exist and looks mistyped: it has {what}"
         )),

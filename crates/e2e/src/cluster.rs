@@ -397,8 +397,9 @@ impl TestCluster {
             .args(["--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &listen])
             .args(["--initial-advertise-peer-urls", &peers])
-            .args(&node.flags)
-            .args(&self.flags);
+            .args(crate::server::without_overridden_flags(
+                node.flags.iter().chain(&self.flags),
+            ));
         if node.subject == ServerUnderTest::Official3423 {
             command.args(["--logger", "zap"]);
         }

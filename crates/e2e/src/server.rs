@@ -34,6 +34,23 @@ pub struct SingleMemberServer {
     previous_log: Vec<String>,
 }
 
+/// Lets a test override a `--kvorum-NAME=VALUE` with a later one, as it can with etcd's flags. The server refuses two.
+pub(crate) fn without_overridden_flags<'a>(
+    flags: impl IntoIterator<Item = &'a String>,
+) -> Vec<&'a String> {
+    let mut kept: Vec<&String> = Vec::new();
+    for flag in flags {
+        if let Some((name, _)) = flag
+            .split_once('=')
+            .filter(|_| flag.starts_with("--kvorum-"))
+        {
+            kept.retain(|it| it.split('=').next() != Some(name));
+        }
+        kept.push(flag);
+    }
+    kept
+}
+
 impl SingleMemberServer {
     /// Starts a server with an empty data directory and waits until it is ready. Records a skip and returns
     /// `None` if the binary is unavailable.
@@ -128,7 +145,9 @@ impl SingleMemberServer {
         if self.subject == ServerUnderTest::Official3423 {
             command.args(["--logger", "zap"]);
         }
-        command.args(&self.flags).envs(self.variables.clone());
+        command
+            .args(without_overridden_flags(&self.flags))
+            .envs(self.variables.clone());
         command
     }
 

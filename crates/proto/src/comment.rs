@@ -29,6 +29,22 @@ pub fn is_in_file_name(value: &OsStr) -> bool {
     path.ancestors().find(has_comment).is_some_and(Path::exists)
 }
 
+/// Whether `path` seems to end with a comment that has no blank beside its `#`, as systemd leaves it of
+/// `"/data" #main disk`. That is so if it has no such file or directory, but either several words follow the `#`, or
+/// the part before it exists.
+#[must_use]
+pub fn seems_attached_to_path(path: &OsStr) -> bool {
+    let bytes = path.as_bytes();
+    let exists = |bytes| Path::new(OsStr::from_bytes(bytes)).exists();
+    (1..bytes.len()).filter(|at| bytes[*at] == b'#').any(|at| {
+        let (before, rest) = bytes.split_at(at);
+        let name_bytes = rest.iter().take_while(|byte| **byte != b'/').count();
+        let has_words = rest[..name_bytes].contains(&b' ');
+        let is_beside_name = !before.ends_with(b"/") && exists(before);
+        !exists(&bytes[..at + name_bytes]) && (has_words || is_beside_name)
+    })
+}
+
 /// Reads an environment variable without its comment.
 #[must_use]
 pub fn read_variable(name: &str) -> Option<OsString> {

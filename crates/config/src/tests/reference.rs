@@ -13,7 +13,9 @@ const INTRODUCTION: &str = "\
 The flags of the server, `etcd`. The tools have [a page of their own](commands.md), and the proxies `--help`.
 
 - Each flag has a **variable**: `--data-dir` is `ETCD_DATA_DIR`. Setting both is an error.
-- With `--config-file`, other flags and variables are ignored, except those of a restore, a recovery and the marker. A flag's **key** in that YAML file is its name, unless the table gives
+- If one of etcd's flags is **given twice**, the last value wins. A `kvorum-*` flag with two different values is an error.
+- With `--config-file`, etcd's other flags and variables are ignored. Those of a restore, a recovery and the marker take effect. Any other `kvorum-*` setting stops the start,
+  unless the file has the same value. The packaged service ignores its own default, `ETCD_KVORUM_COMPACT_WHEN_FULL=5m`. A flag's **key** in that YAML file is its name, unless the table gives
   another; `a.b` means `b` nested under `a`.
 - **Durations** are written like `500ms` or `1h30m`, but in the file as integer nanoseconds. `kvorum-*` keys take both.
 ";

@@ -81,23 +81,11 @@ pub(crate) fn dialer_for_check(config: &Config) -> Dialer {
     Dialer::new(TlsClient::new(options), config.peer_source_address())
 }
 
-/// A self-signed certificate cannot be verified, so all verification flags are ignored.
+/// A self-signed certificate cannot be verified. The flags that ask for that have been refused.
 fn auto_tls_options(config: &Config) -> Result<TransportTlsOptions, TlsError> {
-    let tls = &config.peer_tls;
-    let ignored = [
-        ("--peer-client-cert-auth", tls.client_cert_auth),
-        ("--peer-trusted-ca-file", !tls.trusted_ca_file.is_empty()),
-        ("--peer-crl-file", !tls.crl_file.is_empty()),
-        ("--peer-cert-allowed-cn", !tls.allowed_cns.is_empty()),
-        (
-            "--peer-cert-allowed-hostname",
-            !tls.allowed_hostnames.is_empty(),
-        ),
-        ("--peer-client-cert-file", !tls.client_cert_file.is_empty()),
-    ];
-    for (flag, _) in ignored.into_iter().filter(|(_, is_set)| *is_set) {
+    if !config.peer_tls.client_cert_file.is_empty() {
         warn!(
-            flag,
+            flag = "--peer-client-cert-file",
             "peer TLS flag ignored because of --peer-auto-tls, which verifies no certificates"
         );
     }

@@ -44,16 +44,9 @@ impl PeerPortGuard {
     /// The guard for a member with these flags.
     #[must_use]
     pub fn new(config: &Config) -> Self {
-        let tls = &config.client_tls;
-        let mut client_urls = config
-            .listen_client_urls
-            .iter()
-            .chain(&config.listen_client_http_urls);
-        let requires_certificates = (tls.client_cert_auth || !tls.trusted_ca_file.is_empty())
-            && client_urls.any(Url::is_tls);
         let reach = |urls: &[Url]| urls.iter().map(Reach::of).max();
         Self {
-            restricts_clients: requires_certificates
+            restricts_clients: config.requires_client_certificates()
                 || reach(&config.listen_client_urls) < reach(&config.listen_peer_urls),
         }
     }
