@@ -77,6 +77,11 @@ impl ClusterFacts {
 }
 
 impl MemberFacts {
+    /// Whether a report or the metrics say which peers the member reaches.
+    pub(crate) fn tells_links(&self) -> bool {
+        self.unreached.is_some() || self.live.is_some() && !self.is_partial
+    }
+
     /// A Raft link counts as soon as it breaks, whereas one late report only shows that the peer was busy.
     fn misses(&self, peer: HexMemberId) -> bool {
         let failure = self.unreached.as_ref().and_then(|it| it.get(&peer));

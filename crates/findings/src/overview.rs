@@ -212,7 +212,19 @@ impl Overview {
             .iter()
             .filter(|it| it.id != member && it.is_voter());
         let left = Vec::from_iter(others.filter(|it| counts(it)).map(|it| it.id));
+        // The others reach the leader, but without it they need their links to each other. One end of a link tells.
+        let is_leader = (self.members.iter()).any(|it| it.id == member && it.role == Role::Leader);
+        let is_silent = |id: &&HexMemberId| {
+            !self
+                .cluster
+                .member(**id)
+                .is_some_and(MemberFacts::tells_links)
+        };
+        let has_unknown_link = is_leader && left.iter().filter(is_silent).count() > 1;
         match left.len() {
+            left if left >= self.quorum && has_unknown_link => Err(
+                "the other voters do not tell whether they reach each other; move the leadership to one of them first".to_owned(),
+            ),
             _ if self.cluster.spare_voters(&left).is_some() => Ok(()),
             left if left >= self.quorum => {
                 Err("the other voters do not reach each other".to_owned())
@@ -278,6 +290,7 @@ mod tests {
             id: id(number),
             is_learner: number == 4,
             client_urls: vec![String::new()],
+            unreached: Some(crate::Unreached::default()),
             ..MemberFacts::default()
         };
         let endpoint = |number| EndpointFacts {
@@ -367,6 +380,18 @@ mod tests {
             [1, 2, 3].map(|it| overview.check_stop(id(it)).is_ok()),
             [false, true, true]
         );
+    }
+
+    #[test]
+    fn leader_may_not_stop_while_the_links_of_the_others_are_unknown() {
+        let mut cluster = healthy();
+        for (silent, expected) in [(1, true), (2, false)] {
+            let member = &mut cluster.members[silent];
+            (member.unreached, member.is_partial) = (None, true);
+            let overview = Overview::new(&cluster, None);
+            let may_stop = [1, 2, 3].map(|it| overview.check_stop(id(it)).is_ok());
+            assert_eq!(may_stop, [expected, true, true]);
+        }
     }
 
     #[test]

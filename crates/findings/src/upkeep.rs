@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_proto::kvorumpb::PrefixQuota;
 use serde::{Deserialize, Serialize};
 
 use crate::MetricsPage;
@@ -24,6 +25,8 @@ pub struct Upkeep {
     pub(crate) fullest_prefixes: Vec<PrefixUse>,
     /// Equal on members with the same limits for prefixes, and 0 without any.
     pub(crate) prefix_limits_hash: u32,
+    /// The two fields above come from metrics that hide the prefixes.
+    pub(crate) has_numbered_prefixes: bool,
     pub(crate) is_quota_file_invalid: bool,
     pub(crate) backup: Option<BackupState>,
     pub(crate) backup_failure: Option<BackupFailure>,
@@ -73,7 +76,7 @@ impl PrefixUse {
     const REPORTED_MAX: usize = 10;
     const LABELS: [&str; 2] = ["prefix", "resource"];
 
-    fn fullest(page: &MetricsPage) -> Vec<Self> {
+    fn all_in(page: &MetricsPage) -> Vec<Self> {
         let limits = BTreeMap::from_iter(page.series("kvorum_prefix_quota_limit", Self::LABELS));
         let with_limit = |(labels, used): ([&str; 2], f64)| {
             let [prefix, resource] = labels.map(str::to_owned);
@@ -85,21 +88,18 @@ impl PrefixUse {
                 limit,
             })
         };
-        let mut uses = Vec::from_iter(
-            page.series("kvorum_prefix_quota_used", Self::LABELS)
-                .filter_map(with_limit),
-        );
-        uses.sort_by(|one, other| other.share().total_cmp(&one.share()));
-        uses.truncate(Self::REPORTED_MAX);
-        uses
+        let uses = page.series("kvorum_prefix_quota_used", Self::LABELS);
+        uses.filter_map(with_limit).collect()
     }
 
-    fn hash_of_limits(page: &MetricsPage) -> u32 {
-        let limits = page.series("kvorum_prefix_quota_limit", Self::LABELS);
-        let hash = |(labels, limit): ([&str; 2], f64)| {
-            crc32c::crc32c(format!("{labels:?}{limit}").as_bytes())
-        };
-        limits.map(hash).fold(0, u32::wrapping_add)
+    /// Where clients need credentials, the metrics have `#1`, `#2` and so on in place of the prefixes.
+    fn number(&self) -> Option<usize> {
+        self.prefix.strip_prefix('#')?.parse().ok()
+    }
+
+    fn hash_of_limit(&self) -> u32 {
+        let labels = [&self.prefix, &self.resource];
+        crc32c::crc32c(format!("{labels:?}{}", self.limit).as_bytes())
     }
 
     pub(crate) fn share(&self) -> f64 {
@@ -155,6 +155,34 @@ impl BackupFailure {
 }
 
 impl Upkeep {
+    /// Names the prefixes that `page` has only numbered. `rows` are those of the member's quota file, sorted.
+    #[must_use]
+    pub fn with_named_prefixes(self, page: &MetricsPage, rows: &[PrefixQuota]) -> Self {
+        if !self.has_numbered_prefixes {
+            return self;
+        }
+        let mut uses = PrefixUse::all_in(page);
+        for it in &mut uses {
+            if let Some(row) = it
+                .number()
+                .and_then(|number| rows.get(number.checked_sub(1)?))
+            {
+                it.prefix = String::from_utf8_lossy(&row.prefix).into_owned();
+            }
+        }
+        self.with_prefix_uses(uses)
+    }
+
+    fn with_prefix_uses(mut self, mut uses: Vec<PrefixUse>) -> Self {
+        self.has_numbered_prefixes = uses.iter().any(|it| it.number().is_some());
+        let hashes = uses.iter().map(PrefixUse::hash_of_limit);
+        self.prefix_limits_hash = hashes.fold(0, u32::wrapping_add);
+        uses.sort_by(|one, other| other.share().total_cmp(&one.share()));
+        uses.truncate(PrefixUse::REPORTED_MAX);
+        self.fullest_prefixes = uses;
+        self
+    }
+
     /// Returns `None` for the metrics of etcd. `now` is the Unix time in seconds.
     #[must_use]
     pub fn from_metrics(page: &MetricsPage, now: f64) -> Option<Self> {
@@ -171,6 +199,7 @@ impl Upkeep {
         let memory =
             positive("kvorum_memory_used_bytes").zip(positive("kvorum_memory_limit_bytes"));
         let reserved = positive("kvorum_memory_reserved_bytes").unwrap_or(0.0);
+        let prefixes = Self::default().with_prefix_uses(PrefixUse::all_in(page));
         let compactions = page.series("kvorum_compact_when_full_timestamp_seconds", ["cause"]);
         Some(Self {
             certificate_days: page.first_expiry().map(|(_, days)| days),
@@ -180,8 +209,9 @@ impl Upkeep {
             full_compaction: compactions
                 .max_by(|one, other| one.1.total_cmp(&other.1))
                 .map(|([cause], time)| (cause.to_owned(), now - time)),
-            fullest_prefixes: PrefixUse::fullest(page),
-            prefix_limits_hash: PrefixUse::hash_of_limits(page),
+            fullest_prefixes: prefixes.fullest_prefixes,
+            prefix_limits_hash: prefixes.prefix_limits_hash,
+            has_numbered_prefixes: prefixes.has_numbered_prefixes,
             is_quota_file_invalid: positive("kvorum_quota_file_invalid").is_some(),
             backup: positive("kvorum_backup_enabled").map(|_| BackupState {
                 age: positive("kvorum_backup_age_seconds").unwrap_or(0.0),
@@ -288,6 +318,7 @@ mod tests {
             memory_limit: Some(4.0),
             memory_full_seconds: 5.0,
             full_compaction: Some(("disk".to_owned(), 86.0)),
+            has_numbered_prefixes: false,
             fullest_prefixes: vec![super::PrefixUse {
                 prefix: "/a".to_owned(),
                 resource: "keys".to_owned(),

@@ -266,7 +266,8 @@ impl ClusterHealthMonitor {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         MemberStatusReport {
             leases,
-            upkeep: Upkeep::from_metrics(&metrics, now.as_secs_f64()),
+            upkeep: Upkeep::from_metrics(&metrics, now.as_secs_f64())
+                .map(|it| it.with_named_prefixes(&metrics, &self.member.prefix_quotas())),
             compacts_automatically: !self.config.kvorum_compact_when_full.to_duration().is_zero()
                 || matches!(
                     kvorum_config::auto_compaction_retention(&self.config),

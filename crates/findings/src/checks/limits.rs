@@ -196,7 +196,12 @@ pub(super) fn quota_file(cluster: &ClusterFacts, member: &MemberFacts) -> Option
         .members
         .iter()
         .filter_map(|it| Some((it, it.upkeep()?)));
-    let (other, _) = others.find(|(_, it)| it.prefix_limits_hash > upkeep.prefix_limits_hash)?;
+    let (other, _) = others.find(|(_, it)| {
+        // The same limits give another hash if the prefixes have numbers in place of names.
+        let is_comparable = it.has_numbered_prefixes == upkeep.has_numbered_prefixes;
+        it.prefix_limits_hash > upkeep.prefix_limits_hash
+            && (is_comparable || upkeep.prefix_limits_hash == 0)
+    })?;
     let summary = text!(
         "{member} and {other} have different limits for prefixes.",
         "{member} 与 {other} 的前缀上限不一致。"

@@ -75,6 +75,8 @@ pub fn enforce_quota_file(member: &MemberHandle, config: &Config) -> io::Result<
         quotas: PrefixQuotas::new(rows.clone()),
         last_read: Ok(rows.clone()),
         handled: Ok(rows),
+        requires_certificates: config.requires_client_certificates(),
+        hides_prefixes: false,
     };
     // A restart must not let a full prefix grow, so this comes before the first client.
     keeper.measure();
@@ -93,6 +95,9 @@ struct QuotaKeeper {
     last_read: Result<Vec<PrefixQuota>, String>,
     /// The content that was last applied or reported.
     handled: Result<Vec<PrefixQuota>, String>,
+    requires_certificates: bool,
+    /// Whether the metrics have numbers in place of the prefixes.
+    hides_prefixes: bool,
 }
 
 impl QuotaKeeper {
@@ -132,8 +137,17 @@ impl QuotaKeeper {
 
     fn measure(&mut self) {
         let has_changed = self.quotas.measure(&self.member.keys_view());
-        if has_changed.unwrap_or_else(|damage| stop_on_damage(damage)) {
-            update_metrics(self.member.metrics(), &self.quotas);
+        let has_changed = has_changed.unwrap_or_else(|damage| stop_on_damage(damage));
+        // Anyone may read the metrics, so they name prefixes only while anyone may read the keys.
+        let hides = self.requires_certificates || self.member.is_auth_enabled();
+        let metrics = self.member.metrics();
+        let has_new_labels = std::mem::replace(&mut self.hides_prefixes, hides) != hides;
+        if has_new_labels {
+            metrics.prefix_quota_used.clear();
+            metrics.prefix_quota_limit.clear();
+        }
+        if has_changed || has_new_labels {
+            update_metrics(metrics, &self.quotas, hides);
         }
         // Also without a change, because an admitted write may have failed.
         if let Some(mut shared) = self.member.shared_prefix_quotas().lock() {
@@ -142,9 +156,12 @@ impl QuotaKeeper {
     }
 }
 
-fn update_metrics(metrics: &Metrics, quotas: &PrefixQuotas) {
-    for row in quotas.rows() {
-        let prefix = String::from_utf8_lossy(&row.prefix);
+fn update_metrics(metrics: &Metrics, quotas: &PrefixQuotas, hides_prefixes: bool) {
+    for (row, number) in quotas.rows().zip(1..) {
+        let prefix = match hides_prefixes {
+            true => format!("#{number}").into(),
+            false => String::from_utf8_lossy(&row.prefix),
+        };
         for (resource, used, limit) in [
             ("bytes", row.bytes, row.bytes_max),
             ("keys", row.keys, row.keys_max),

@@ -207,3 +207,38 @@ fn send(port: u16, route: &str, headers: &str, body: &str) -> String {
         .expect("the member responds")
         .body
 }
+
+#[test]
+fn metrics_name_no_prefix_once_clients_need_a_login() {
+    warnings::allow(warnings::causes::USERS);
+    let Some(cluster) = start(1) else {
+        return;
+    };
+    cluster.put("/b/1", "1");
+    let metrics = || http::get(cluster.client_port(0), "/metrics").unwrap().body;
+    assert!(metrics().contains(r#"{prefix="/b/",resource="keys"} 2"#));
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        cluster.etcdctl_ok(&Vec::from_iter(line.split(' ')));
+    }
+    let numbered = r##"kvorum_prefix_quota_used{prefix="#2",resource="keys"} 1"##;
+    let page = cluster.poll_until("numbered prefixes", || {
+        Some(metrics()).filter(|page| page.contains(numbered))
+    });
+    assert!(!page.contains("/a/") && !page.contains("/b/"), "{page}");
+    let mut doctor = std::process::Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
+    doctor.args([
+        "doctor",
+        "--user=root:secret",
+        "--endpoints",
+        &cluster.endpoint(0),
+    ]);
+    let report = String::from_utf8(doctor.output().unwrap().stdout).unwrap();
+    assert!(
+        report.contains("The prefix /b/ has 1 of 2 keys."),
+        "{report}"
+    );
+}
