@@ -20,6 +20,7 @@ use crate::data::{ReadWorkers, keys, leases, space, users, values};
 use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
 use crate::input::{invalid_argument, parse_json_body};
+use crate::sessions::Sessions;
 use crate::top;
 use crate::viewer::DashboardUserContext;
 
@@ -54,8 +55,9 @@ const FILES: [(&str, &str, &str); 4] = [
 ];
 
 /// The calls under `/dashboard/api/`. No other call is served.
-const CALLS: [&str; 16] = [
+const CALLS: [&str; 17] = [
     "login",
+    "logout",
     "overview",
     "latency",
     "slow",
@@ -90,6 +92,7 @@ pub(crate) struct DashboardRouter {
     pub(crate) guard: HostAndSourceGuard,
     pub(crate) health: Arc<ClusterHealthMonitor>,
     pub(crate) workers: ReadWorkers,
+    pub(crate) sessions: Arc<Sessions>,
     pub(crate) caller: InProcessCaller,
     pub(crate) gate: ReadinessGate,
 }
@@ -106,7 +109,9 @@ impl HttpHandler for DashboardHttpHandler {
 
 impl DashboardRouter {
     async fn handle_request(&self, request: &HttpRequest, body: HttpBody) -> HttpResponse {
-        if let Err(refusal) = self.guard.check_host_and_source(request) {
+        let admitted = (self.guard.check_host_and_source(request))
+            .and_then(|()| (self.guard).check_login_or_gateway(self.member.is_auth_enabled()));
+        if let Err(refusal) = admitted {
             return refusal;
         }
         if let Some(redirect) = http_responses::redirect_to_clean_path(request) {
@@ -127,14 +132,20 @@ impl DashboardRouter {
         if let Some(refusal) = browser::refuse_foreign_call(request) {
             return refusal;
         }
+        let credential = request.header("authorization");
+        // This needs no valid token, so that it cannot fail while the member is catching up.
+        if name == "logout" {
+            self.sessions.close(credential.unwrap_or_default());
+            return http_responses::ok("application/json", "{}");
+        }
         let call = async {
             let body = body
                 .read_to_end(QUERY_BYTES_MAX)
                 .await
                 .map_err(invalid_argument)?;
-            let token = request
-                .header("authorization")
-                .map(|token| ("token", token));
+            // Scripts may send a token of their own.
+            let kept = credential.and_then(|it| self.sessions.token(it));
+            let token = kept.as_deref().or(credential).map(|token| ("token", token));
             let context = CallContext {
                 metadata: Metadata::from_pairs(token.as_slice()),
                 deadline: None,
@@ -189,7 +200,7 @@ impl DashboardRouter {
     ) -> Result<Value, Status> {
         match name {
             _ if !CALLS.contains(&name) => Err(unknown_call()),
-            "login" => users::log_in(&viewer, parse_json_body(body)?).await,
+            "login" => users::log_in(&viewer, &self.sessions, parse_json_body(body)?).await,
             "overview" => Ok(self.health.overview(&viewer).await),
             "latency" => Ok(self.health.latency_history(parse_json_body(body)?).await),
             "slow" => self.health.slow_requests(&viewer).await,

@@ -17,6 +17,7 @@ use crate::grpc_port::ReportService;
 use crate::guard::HostAndSourceGuard;
 use crate::health::ClusterHealthMonitor;
 use crate::peer_port::{self, PeerReportHandler};
+use crate::sessions::Sessions;
 
 /// The dashboard of one member.
 pub struct Dashboard {
@@ -25,6 +26,7 @@ pub struct Dashboard {
     guard: HostAndSourceGuard,
     health: Arc<ClusterHealthMonitor>,
     workers: ReadWorkers,
+    sessions: Arc<Sessions>,
 }
 
 impl Dashboard {
@@ -38,6 +40,7 @@ impl Dashboard {
             guard: HostAndSourceGuard::new(config),
             health: ClusterHealthMonitor::start(config, member),
             workers: ReadWorkers::new(member),
+            sessions: Arc::default(),
         }
     }
 
@@ -103,6 +106,7 @@ impl Dashboard {
             guard: self.guard.clone(),
             health: Arc::clone(&self.health),
             workers: self.workers.clone(),
+            sessions: Arc::clone(&self.sessions),
             caller: InProcessCaller::with_budget(
                 gate.wrap_service(services),
                 self.member.metrics(),

@@ -1,32 +1,39 @@
 //! Access checks for the dashboard: client address and `Host` header.
 
-use std::net::IpAddr;
-
 use kvorum_config::Config;
+use kvorum_transport::browser_policy::BrowserPolicy;
 use kvorum_transport::{HttpRequest, HttpResponse, browser, http_responses};
 
 #[derive(Clone)]
 pub(crate) struct HostAndSourceGuard {
     pub(crate) is_local: bool,
-    host_names: Vec<String>,
+    has_json_gateway: bool,
+    hosts: BrowserPolicy,
 }
 
 impl HostAndSourceGuard {
     pub(crate) fn new(config: &Config) -> Self {
-        let urls = config
-            .advertise_client_urls
-            .iter()
-            .chain(&config.listen_client_urls)
-            .chain(&config.listen_client_http_urls);
-        let listed = config.host_whitelist.iter().filter(|name| *name != "*");
         Self {
             is_local: config.kvorum_dashboard != "on",
-            host_names: urls
-                .map(|url| url.host().to_owned())
-                .chain(listed.cloned())
-                .filter(|name| !name.is_empty())
-                .collect(),
+            has_json_gateway: config.enable_grpc_gateway,
+            hosts: BrowserPolicy {
+                origins: Vec::new(),
+                host_names: config.client_host_names(),
+            },
         }
+    }
+
+    /// A proxy on this machine can make any client look local. So, unless the operator has turned it on, the
+    /// dashboard shows a caller without a login nothing that `/v3/` on the same port would not.
+    pub(crate) fn check_login_or_gateway(&self, has_users: bool) -> Result<(), HttpResponse> {
+        if !self.is_local || self.has_json_gateway || has_users {
+            return Ok(());
+        }
+        Err(http_responses::error(
+            404,
+            "this member serves no keys over HTTP (--enable-grpc-gateway=false); use `etcdctl dashboard`, \
+             or set --kvorum-dashboard=on",
+        ))
     }
 
     /// Checks where a request comes from and which host it names. The latter stops DNS rebinding.
@@ -36,14 +43,7 @@ impl HostAndSourceGuard {
                 .then_some(())
                 .ok_or_else(http_responses::not_found);
         }
-        let host = browser::only_host_name(request);
-        if host.eq_ignore_ascii_case("localhost")
-            || host.parse::<IpAddr>().is_ok()
-            || self
-                .host_names
-                .iter()
-                .any(|name| name.eq_ignore_ascii_case(host))
-        {
+        if self.hosts.knows_host(request) {
             return Ok(());
         }
         Err(http_responses::error(

@@ -14,6 +14,7 @@ mod guard;
 mod health;
 mod input;
 mod peer_port;
+mod sessions;
 mod top;
 mod viewer;
 

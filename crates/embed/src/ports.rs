@@ -341,6 +341,7 @@ pub(crate) fn start_client_server(
     }
     let settings = TransportSettings {
         budget: Arc::clone(budget),
+        browsers: kvorum_pages::browser_policy(config),
         ..transport_settings(config, metrics, &bound.files)
     };
     let gated = TransportSettings {

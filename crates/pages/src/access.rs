@@ -1,8 +1,20 @@
-//! Rules for browsers on a client port: the host whitelist and CORS.
+//! Rules for browsers on a client port: the host whitelist and the CORS headers. The transport has refused
+//! foreign pages before a request gets here.
 //!
 //! Source: v3.7.1 `server/embed/serve.go`, `accessController`.
 
+use kvorum_config::Config;
+use kvorum_transport::browser_policy::{BrowserPolicy, is_from_browser, lists_origin};
 use kvorum_transport::{HttpRequest, HttpResponse, http_responses};
+
+/// The web pages that may use the client ports.
+#[must_use]
+pub fn browser_policy(config: &Config) -> BrowserPolicy {
+    BrowserPolicy {
+        origins: config.cors.iter().cloned().collect(),
+        host_names: config.client_host_names(),
+    }
+}
 
 /// Checks the `Host` header against `--host-whitelist`.
 ///
@@ -22,37 +34,19 @@ pub fn check_host(whitelist: &[String], request: &HttpRequest) -> Result<(), Htt
     Err(http_responses::error(421, &host_not_allowed_message(host)))
 }
 
-/// Checks the origin of a WebSocket handshake against `--cors`, which browsers leave to the server.
-pub(crate) fn check_websocket_origin(
-    origins: &[String],
-    request: &HttpRequest,
-) -> Result<(), HttpResponse> {
-    // Client libraries tend to send the server's own address as their WebSocket origin.
-    let is_own = |origin: &str| {
-        origin
-            .split_once("://")
-            .is_some_and(|(_, host)| request.header("host") == Some(host))
-    };
-    let mut named = request.header_values("origin");
-    let Some(origin) = named.find(|it| !is_own(it) && !allows_origin(origins, it)) else {
-        return Ok(());
-    };
-    Err(http_responses::error(
-        403,
-        &format!("request rejected: its origin {origin:?} is not listed in --cors"),
-    ))
-}
-
 /// The CORS headers for the response to `request`.
 pub fn cors_headers(origins: &[String], request: &HttpRequest) -> Vec<(&'static str, String)> {
     let mut headers = Vec::new();
-    let allowed = if allowlist_matches(origins, "*") {
+    // Without `--cors`, other clients get etcd's headers. A browser must not get them even for a request without an
+    // origin, because a foreign page could then read the response from its cache.
+    let allows_all = lists_origin(origins, "*") || origins.is_empty() && !is_from_browser(request);
+    let allowed = if allows_all {
         Some("*")
     } else {
         headers.push(("Vary", "Origin".to_owned()));
         request
             .header("origin")
-            .filter(|origin| allows_origin(origins, origin))
+            .filter(|origin| lists_origin(origins, origin))
     };
     if let Some(origin) = allowed {
         let cors = [
@@ -69,17 +63,6 @@ pub fn cors_headers(origins: &[String], request: &HttpRequest) -> Vec<(&'static 
         headers.extend(cors.map(|(name, value)| (name, value.to_owned())));
     }
     headers
-}
-
-/// `--cors` requires a port, but browsers leave out the default one.
-fn allows_origin(origins: &[String], origin: &str) -> bool {
-    let default_port = if origin.starts_with("https:") {
-        443
-    } else {
-        80
-    };
-    allowlist_matches(origins, origin)
-        || allowlist_matches(origins, &format!("{origin}:{default_port}"))
 }
 
 fn allowlist_matches(list: &[String], name: &str) -> bool {

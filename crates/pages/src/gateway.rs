@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kvorum_gateway::JsonGateway;
 use kvorum_runtime::MemberHandle;
+use kvorum_transport::http_responses;
 use kvorum_transport::{HttpBody, HttpHandler, HttpRequest, HttpResponse, StreamingResponseFuture};
-use kvorum_transport::{http_responses, websocket};
 
 use crate::{StatusPagesHandler, access};
 
@@ -26,11 +26,7 @@ pub struct GatewayHttpHandler {
 
 impl GatewayHttpHandler {
     fn check_request_allowed(&self, request: &HttpRequest) -> Result<(), HttpResponse> {
-        let options = self.pages.options();
-        access::check_host(&options.host_whitelist, request)?;
-        if websocket::is_upgrade_request(request) {
-            access::check_websocket_origin(&options.cors, request)?;
-        }
+        access::check_host(&self.pages.options().host_whitelist, request)?;
         // Over gRPC this certificate would name a user. Tell the client that the JSON gateway ignores that
         // name.
         let name = request.peer.certificate_name.as_deref().unwrap_or("");

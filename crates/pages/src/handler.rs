@@ -48,7 +48,7 @@ impl HttpPortKind {
 /// HTTP settings derived from the flags.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
-    /// Allowed origins (`--cors`). An empty list or `*` allows all.
+    /// Allowed origins (`--cors`). `*` allows all.
     pub cors: Vec<String>,
     /// Allowed host names (`--host-whitelist`). An empty list or `*` allows all.
     pub host_whitelist: Vec<String>,

@@ -13,7 +13,7 @@ mod query;
 mod tests;
 mod v2;
 
-pub use access::{check_host, cors_headers};
+pub use access::{browser_policy, check_host, cors_headers};
 pub use gateway::GatewayHttpHandler;
 pub use handler::{HttpOptions, HttpPortKind, StatusPagesHandler};
 pub use health_source::{ActiveAlarm, HealthSource, ProbeConsistency, ProbeResultSender};

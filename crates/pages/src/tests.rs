@@ -391,9 +391,10 @@ fn cors_headers_are_sent_only_for_allowed_origins() {
         &'static [(&'static str, &'static str)],
         Option<&'static str>,
     );
-    let cases: [CorsCase; 5] = [
+    let cases: [CorsCase; 6] = [
         (&["*"], &[], Some("*")),
-        (&[], &[("origin", "http://a")], Some("*")),
+        (&[], &[], Some("*")),
+        (&[], &[("user-agent", "Mozilla/5.0")], None),
         (&["http://a"], &[("origin", "http://a")], Some("http://a")),
         (&["http://a"], &[("origin", "http://b")], None),
         (&["http://a"], &[], None),

@@ -13,6 +13,9 @@ pub const INSISTING_HEADER_LIST_BYTES: u32 = (1 << 20) + 2379;
 /// the voters do not know its tokens. It grants no permission.
 pub const SOLE_ENDPOINT_KEY: &str = "kvorum-sole-endpoint";
 
+/// The HTTP header with which the v2 proxy says that the connection's certificate is its own, and not the caller's.
+pub const PROXIED_HEADER: &str = "kvorum-proxied";
+
 /// A gRPC status code. The discriminant is its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]

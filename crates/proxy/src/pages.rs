@@ -124,7 +124,7 @@ async fn serve_profile(request: HttpRequest, is_enabled: bool) -> HttpResponse {
         _ if is_enabled => handle_pprof_request(&request).await,
         _ => http_responses::not_found(),
     };
-    // The gRPC proxy has no `--cors`, so it allows every origin.
+    // The gRPC proxy has no `--cors`.
     response.headers.extend(cors_headers(&[], &request));
     response
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::browser_policy::BrowserPolicy;
 use super::connection_slots::ConnectionSlots;
 use super::{ClientBudget, ConnectionFiles, HttpHandler, ReadinessGate, Service, TlsServer};
 use kvorum_metrics::Metrics;
@@ -73,6 +74,8 @@ pub struct TransportSettings {
     pub warning_unary_duration: Duration,
     /// If set, this readiness gate decides which connections are served.
     pub gate: Option<ReadinessGate>,
+    /// The web pages that may send HTTP requests.
+    pub browsers: BrowserPolicy,
     /// Whether the port serves clients or peers, for log messages.
     pub port_role: PortRole,
     /// The registry in which connections record gRPC call and traffic metrics.
@@ -127,6 +130,7 @@ impl TransportSettings {
             reserved_connections: 0,
             warning_unary_duration: Duration::from_millis(300),
             gate: None,
+            browsers: BrowserPolicy::default(),
             port_role: PortRole::Client,
             budget: Arc::default(),
             metrics,

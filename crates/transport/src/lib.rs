@@ -28,6 +28,7 @@ pub mod arena;
 mod base64;
 mod body;
 pub mod browser;
+pub mod browser_policy;
 mod budget;
 mod caller;
 pub mod completion;

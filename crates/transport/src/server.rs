@@ -94,7 +94,7 @@ impl TransportServer {
                 gated,
                 gate: gate.clone(),
                 quick_start_ends: Instant::now() + QUICK_START,
-                http: listener.config.http.clone(),
+                http: (listener.config.http.clone()).map(|it| settings.browsers.guard(it)),
                 opener: ConnectionOpener {
                     tls: listener.config.tls.clone(),
                     accepts_plaintext: listener.config.accepts_plaintext,

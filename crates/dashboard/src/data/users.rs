@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::encoding::to_base64;
+use crate::sessions::Sessions;
 use crate::viewer::DashboardUserContext;
 
 #[derive(Deserialize)]
@@ -19,6 +20,7 @@ pub(crate) struct LoginRequest {
 
 pub(crate) async fn log_in(
     viewer: &DashboardUserContext,
+    sessions: &Sessions,
     LoginRequest { name, password }: LoginRequest,
 ) -> Result<Value, Status> {
     let reply: AuthenticateResponse = viewer
@@ -27,7 +29,7 @@ pub(crate) async fn log_in(
             AuthenticateRequest { name, password },
         )
         .await?;
-    Ok(json!({ "token": reply.token }))
+    Ok(json!({ "token": sessions.open(reply.token) }))
 }
 
 /// Lists users and roles from the local view, because the RPCs for users and roles write a log entry each and

@@ -67,6 +67,24 @@ fn local_dashboard_needs_one_loopback_host_and_no_proxy() {
     }
 }
 
+/// Guards against keys that leak through an HTTP proxy on the member's machine.
+#[test]
+fn default_dashboard_needs_users_if_the_json_gateway_is_off() {
+    for (mode, enable_grpc_gateway, has_users, is_served) in [
+        ("local", false, false, false),
+        ("local", false, true, true),
+        ("local", true, false, true),
+        ("on", false, false, true),
+    ] {
+        let guard = HostAndSourceGuard::new(&Config {
+            kvorum_dashboard: mode.to_owned(),
+            enable_grpc_gateway,
+            ..Config::defaults()
+        });
+        assert_eq!(guard.check_login_or_gateway(has_users).is_ok(), is_served);
+    }
+}
+
 #[test]
 fn remote_dashboard_accepts_only_addresses_and_known_names() {
     let config = Config {

@@ -126,6 +126,7 @@ type Listing = Read & { children: Child[]; next: string | null; total: number; r
 
 export interface Replies {
   login: { token: string };
+  logout: object;
   overview: Cluster;
   latency: Sample[];
   slow: { threshold: number; members: Record<string, SlowRequest[] | null> };
@@ -191,4 +192,10 @@ export async function call<Name extends keyof Replies>(name: Name, query: object
   if (response.ok) return JSON.parse(body);
   if (response.status === 401 && sent && sent === token.get()) token.set("");
   throw new CallError(body.trim(), response.status, request);
+}
+
+/** Ends the session on the member. If that is unreachable, the page forgets the session all the same. */
+export function logOut() {
+  const forget = () => token.set("");
+  call("logout").then(forget, forget);
 }

@@ -1,6 +1,6 @@
 // The entry point, and the frame around all pages.
 import { render } from "preact";
-import { type Cluster, call } from "./api";
+import { type Cluster, call, logOut } from "./api";
 import { visible } from "./bytes";
 import { LocalName, memberOf, nameOf, type PageProps } from "./cluster";
 import { Login } from "./login";
@@ -79,7 +79,7 @@ function App() {
           <div class="row toolbar">
             {needsLogin && page.isPublic && <a href={link("keys")}>{t("logIn")}</a>}
             {token.get() && (
-              <button type="button" onClick={() => token.set("")}>
+              <button type="button" onClick={logOut}>
                 {t("logOut", visible(cluster?.user ?? ""))}
               </button>
             )}

@@ -221,7 +221,10 @@ export const STEPS: Steps = {
 
   async users(session) {
     const { page } = session;
+    const token = await page.evaluate<string>("sessionStorage['kvorum-token']");
     await page.getByRole("button", { name: "Log out" }).click();
+    await page.getByRole("button", { name: "Log out" }).waitFor({ state: "detached" });
+    assert.equal((await session.post("dashboard/api/locks", {}, token)).status, 401);
     await session.logIn("root", "users");
     await session.see("/config/…");
     await session.audit("users-narrow");

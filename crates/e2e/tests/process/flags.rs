@@ -55,7 +55,11 @@ fn cors_and_host_whitelist_are_enforced(subject: ServerUnderTest) {
         "{response}"
     );
     let response = get_health("127.0.0.1", "http://elsewhere:80");
-    assert!(response.starts_with("http/1.1 200"), "{response}");
+    let status = match subject {
+        ServerUnderTest::Kvorum => "http/1.1 403",
+        _ => "http/1.1 200",
+    };
+    assert!(response.starts_with(status), "{response}");
     assert!(
         !response.contains("access-control-allow-origin"),
         "{response}"

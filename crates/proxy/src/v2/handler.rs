@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kvorum_config::V2ProxyConfig;
 use kvorum_metrics::{CONTENT_TYPE, Metrics};
 use kvorum_pages::{JsonGateway, check_host, cors_headers};
+use kvorum_proto::grpc::PROXIED_HEADER;
 use kvorum_runtime::peer::Dialer;
 use kvorum_transport::{
     HttpBody, HttpHandler, HttpRequest, HttpResponse, OutgoingHttpBody, OutgoingRequest,
@@ -23,12 +24,12 @@ use super::metrics::RequestMetrics;
 
 const FORWARDED_BODY_BYTES_MAX: usize = 16 << 20;
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"];
-const REQUEST_HEADERS: [&str; 6] = [
+/// `Origin` is not among them, because the proxy's own `--cors` has decided on it.
+const REQUEST_HEADERS: [&str; 5] = [
     "accept",
     "authorization",
     "content-type",
     "grpc-metadata-hasleader",
-    "origin",
     "user-agent",
 ];
 const ENDPOINTS_PAGE: &str = "/v2/config/local/proxy";
@@ -217,6 +218,7 @@ fn outgoing_request(method: &'static str, request: &HttpRequest, body: Bytes) ->
         .chain([&*client])
         .collect();
     headers.push(("x-forwarded-for", hops.join(", ")));
+    headers.push((PROXIED_HEADER, "true".to_owned()));
     let separator = if request.query.is_empty() { "" } else { "?" };
     OutgoingRequest {
         method,

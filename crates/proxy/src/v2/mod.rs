@@ -70,10 +70,11 @@ pub async fn start(config: &Config, security: V2ProxySecurity) -> Result<Transpo
         listener.set_handlers(None, Some(handler.clone()));
         info!(host = %url, "v2 proxy started listening on client requests");
     }
-    Ok(TransportServer::start(
-        listeners,
-        TransportSettings::new(metrics),
-    ))
+    let settings = TransportSettings {
+        browsers: kvorum_pages::browser_policy(config),
+        ..TransportSettings::new(metrics)
+    };
+    Ok(TransportServer::start(listeners, settings))
 }
 
 fn cluster_file(config: &Config) -> PathBuf {

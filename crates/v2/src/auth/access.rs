@@ -3,6 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kvorum_auth::CallCredentials;
 use kvorum_member::auth::Principal;
+use kvorum_proto::grpc::PROXIED_HEADER;
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{HttpRequest, HttpResponse};
 use kvorum_v2_store::{Error, V2ErrorCode};
@@ -13,10 +14,12 @@ use crate::state::V2State;
 
 const DENIED: &str = "Insufficient credentials";
 
-/// The access to one v2 key that a caller requests. A watch rechecks its permission for each event.
+/// The access to one v2 key that a caller requests. A watch rechecks its permission and its password for each event.
 pub(crate) struct KeyAccess {
     /// The authenticated user's name; `None` for a guest.
     user: Option<String>,
+    /// The hash of the password that the caller has sent; `None` for a guest or a certificate.
+    password: Option<String>,
     /// The key as written in the URL: a trailing slash counts when it is matched against permission patterns.
     key: Vec<u8>,
     is_write: bool,
@@ -32,6 +35,7 @@ impl KeyAccess {
     ) -> Result<Self, Error> {
         let mut access = Self {
             user: None,
+            password: None,
             key: if key.is_empty() {
                 b"/".to_vec()
             } else {
@@ -43,10 +47,12 @@ impl KeyAccess {
         if !member.with_read_view(|view| is_enabled(&view.keys)) {
             return Ok(access);
         }
-        access.user = Box::pin(authenticate_v2_user(member, request))
-            .await
-            .map(|user| user.user);
-        let login_failed = access.user.is_none() && request.header("authorization").is_some();
+        let has_password = request.header("authorization").is_some();
+        if let Some(user) = Box::pin(authenticate_v2_user(member, request)).await {
+            access.user = Some(user.user);
+            access.password = user.password.filter(|_| has_password);
+        }
+        let login_failed = access.user.is_none() && has_password;
         if login_failed || !access.is_allowed(member) {
             return Err(V2ErrorCode::Unauthorized.with_cause(DENIED));
         }
@@ -64,9 +70,8 @@ impl KeyAccess {
                 _ if !is_enabled(view) => true,
                 None => V2Role::load(view, GUEST).is_some_and(|role| self.is_granted_by(&role)),
                 Some(name) => V2User::load(view, name).is_some_and(|user| {
-                    user.load_roles(view)
-                        .iter()
-                        .any(|role| self.is_granted_by(role))
+                    (self.password.is_none() || self.password == user.password)
+                        && (user.load_roles(view).iter()).any(|role| self.is_granted_by(role))
                 }),
             }
         })
@@ -169,9 +174,11 @@ async fn is_v3_root(member: &MemberHandle, request: &HttpRequest) -> bool {
 }
 
 fn credentials(request: &HttpRequest) -> CallCredentials<'_> {
+    // The certificate of a proxy would make each of its anonymous clients that user.
+    let is_direct = request.header(PROXIED_HEADER).is_none();
     CallCredentials {
         token: request.header("authorization").map(str::as_bytes),
-        certificate_name: request.peer.certificate_name.as_deref(),
+        certificate_name: (request.peer.certificate_name.as_deref()).filter(|_| is_direct),
     }
 }
 
@@ -209,6 +216,7 @@ mod tests {
             let found = [false, true].map(|is_recursive| {
                 let access = KeyAccess {
                     user: None,
+                    password: None,
                     key: key.into(),
                     is_write: false,
                     is_recursive,

@@ -179,7 +179,11 @@ fn cors_allowlist_applies_to_gateway_requests_and_websockets() {
             let response = setup.client.request(method, "/v3/kv/txn", &headers, "");
             assert_eq!(
                 (response.status, response.header("vary")),
-                (200, Some("Origin"))
+                if is_listed {
+                    (200, Some("Origin"))
+                } else {
+                    (403, None)
+                }
             );
             assert_eq!(
                 response.header("access-control-allow-origin"),

@@ -70,7 +70,7 @@ fn gateway_watch_over_http2_accepts_further_requests(subject: ServerUnderTest) {
 
 fn websockets_carry_watches(subject: ServerUnderTest) {
     for protocol in [HttpProtocol::Http1, HttpProtocol::Http1Tls] {
-        let Some(setup) = GatewayFixture::start(subject, protocol, &[]) else {
+        let Some(setup) = GatewayFixture::start(subject, protocol, &["--cors=*"]) else {
             return;
         };
         let origin = [("Origin", "http://app.example")];

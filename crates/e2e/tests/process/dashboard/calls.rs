@@ -39,7 +39,7 @@ fn dashboard_rejects_unlisted_hosts_and_cross_origin_requests() {
         ),
         (call, DASHBOARD_HEADERS, [200, 200, 404]),
         (call, "Host: localhost", [403, 403, 404]),
-        (call, foreign.as_str(), [403, 403, 404]),
+        (call, foreign.as_str(), [403, 403, 403]),
         (
             "OPTIONS /dashboard/api/keys",
             DASHBOARD_HEADERS,

@@ -4,6 +4,8 @@ use crate::dashboard::browser::Browser;
 
 #[test]
 fn dashboard_pages_show_what_the_user_may_read() {
+    // The step `users` calls with a session that it has ended.
+    kvorum_e2e::warnings::allow(&["invalid auth token"]);
     let Some((mut browser, mut cluster)) = Browser::launch_with_unstarted_cluster(&[]) else {
         return;
     };

@@ -145,8 +145,16 @@ pub(crate) fn start_grpc_proxy(cluster: &TestCluster, flags: &[&str]) -> (Backgr
 }
 
 pub(crate) fn start_v2_proxy(cluster: &TestCluster) -> (BackgroundProcess, u16) {
+    start_v2_proxy_with(cluster, &[])
+}
+
+pub(crate) fn start_v2_proxy_with(
+    cluster: &TestCluster,
+    flags: &[&str],
+) -> (BackgroundProcess, u16) {
     let port = free_port();
     let mut command = kvorum_command(cluster);
+    command.args(flags);
     command.args([
         "--proxy=on",
         "--data-dir=proxy",
