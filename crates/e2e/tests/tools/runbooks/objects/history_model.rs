@@ -101,3 +101,47 @@ fn history_lists_every_kept_write(subject: ServerUnderTest) {
 }
 
 kvorum_e2e::on_each_server!(history_lists_every_kept_write);
+
+/// These releases say that a watcher has caught up even if it has not, so `history` must not take their word.
+#[test]
+fn history_on_early_etcd_vouches_only_for_a_watch_of_all_keys() {
+    for subject in [ServerUnderTest::Official3423, ServerUnderTest::Official351] {
+        let Some(store) = SingleMemberServer::start(subject, &["--bcrypt-cost=4"]).map(Store)
+        else {
+            continue;
+        };
+        store.run("put /a/brief 1");
+        store.run("del /a/brief");
+        let padding = async {
+            let client = FluentClient::new([store.0.endpoint()])?;
+            for _ in 0..40 {
+                client.put("/b", "").await?;
+            }
+            anyhow::Ok(())
+        };
+        block_on(padding).expect("the writes succeed");
+        assert_eq!(list(&store, "--prefix /a/"), [(3, true), (2, false)]);
+
+        for words in [
+            "put /a/kept 1",
+            "user add root:p",
+            "user add u:p",
+            "role add r",
+            "user grant-role u r",
+            "role grant-permission r read /a/ --prefix",
+            "auth enable",
+        ] {
+            store.run(words);
+        }
+        let page = store.json("history --prefix /a/ --user u:p");
+        assert!(
+            page["searched_from"] == 45 && page["changes"][0]["revision"] == 44,
+            "{page}"
+        );
+
+        // No event is left that could end a watch.
+        store.run("del /b --user root:p");
+        store.run("compaction --physical 45 --user root:p");
+        store.run("history --prefix /a/ --user root:p");
+    }
+}

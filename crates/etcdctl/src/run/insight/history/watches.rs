@@ -4,6 +4,9 @@
 //! and holds up all writes meanwhile. So we begin with a few revisions, go further back only while rows are missing, and
 //! stop where that would become a burden. [Comparing states](super::states) takes over from there.
 //!
+//! A watch of some keys has to ask when it has caught up. Early releases say yes even if it has not. So there we watch all
+//! keys, whose events reach every revision, and leave a user who may not do that to the comparison of states.
+//!
 //! Source: etcd v3.7.1, `server/storage/mvcc/watchable_store.go` (`syncWatchers`).
 
 use std::ops::RangeInclusive;
@@ -42,16 +45,35 @@ struct Search<'a> {
     rows: NewestRows,
     /// The rows have all changes after this revision.
     complete_after: i64,
+    /// Whether the server answers a progress request only for a watcher that has caught up.
+    trusts_progress: bool,
+}
+
+/// Source: etcd's changelogs of v3.4.31 and v3.5.13, which have the last fixes of progress notifications.
+fn has_reliable_progress(version: &str) -> bool {
+    let numbers = version
+        .split(['.', '-'])
+        .map_while(|it| it.parse::<u32>().ok());
+    !matches!(
+        Vec::from_iter(numbers)[..],
+        [3, ..4, ..] | [3, 4, ..31, ..] | [3, 5, ..13, ..]
+    )
 }
 
 /// Returns the newest changes, and the revision before which short-lived keys may be missing.
 pub(super) async fn search(client: &Client, question: &Question) -> Result<(History, i64), Error> {
+    // Only late releases keep this from a user.
+    let status = match client.status().await {
+        Err(Error::Status(_)) => None,
+        result => Some(result?),
+    };
     let mut search = Search {
         client,
         question,
         range: question.scope.range(),
         rows: NewestRows::new(question),
         complete_after: 0,
+        trusts_progress: (status.as_ref()).is_none_or(|it| has_reliable_progress(&it.version)),
     };
     // This fails like a range if the revision cannot be read.
     let current = search.probe(question.revision).await?;
@@ -63,7 +85,12 @@ pub(super) async fn search(client: &Client, question: &Question) -> Result<(Hist
     let compacted = search.find_compacted_revision(current).await?;
     // etcd can still watch the compacted revision itself.
     let oldest = compacted.max(1);
-    search.watch_back_to(oldest, current).await?;
+    // A compaction may have left its own revision without an event, and then only a progress notification ends a watch.
+    let first = oldest + i64::from(!search.trusts_progress && compacted > 0);
+    if first <= current {
+        let store_bytes = status.map(|it| it.db_size_in_use);
+        search.watch_back_to(first, current, store_bytes).await?;
+    }
 
     let Search {
         mut rows,
@@ -113,13 +140,21 @@ impl Search<'_> {
     }
 
     /// Stops early once the rows are full, or at the limits of a watch.
-    async fn watch_back_to(&mut self, oldest: i64, current: i64) -> Result<(), Error> {
+    async fn watch_back_to(
+        &mut self,
+        oldest: i64,
+        current: i64,
+        store_bytes: Option<i64>,
+    ) -> Result<(), Error> {
         let kept_revisions = current - oldest + 1;
         let mut width = FIRST_WATCH_REVISIONS.min(kept_revisions);
         let recent = current - width + 1..=current;
         // A watch of all keys shows how large the revisions are that the next ones will make etcd load.
         let recent_bytes = match self.watch(KeyRange::prefix(""), recent.clone()).await {
             Err(Error::WatchCanceled(refusal)) if refusal.compact_revision == 0 => {
+                if !self.trusts_progress {
+                    return Ok(());
+                }
                 self.watch(self.range.clone(), recent).await?
             }
             result => result?,
@@ -128,10 +163,10 @@ impl Search<'_> {
             return Ok(());
         }
         // The recent revisions may be smaller than those before, but all of them together fit into the store.
-        let average_bytes = match self.client.status().await {
-            Ok(status) => status.db_size_in_use / kept_revisions,
-            Err(Error::Status(_)) => ASSUMED_REVISION_BYTES,
-            Err(error) => return Err(error),
+        let average_bytes = store_bytes.map_or(ASSUMED_REVISION_BYTES, |it| it / kept_revisions);
+        let range = match self.trusts_progress {
+            true => self.range.clone(),
+            false => KeyRange::prefix(""),
         };
         let mut revision_bytes = average_bytes.max(recent_bytes / width).max(1);
         while !self.rows.is_full() {
@@ -142,7 +177,7 @@ impl Search<'_> {
             }
             let (first, last) = (current - next_width + 1, self.complete_after);
             if first <= last {
-                let bytes = self.watch(self.range.clone(), first..=last).await?;
+                let bytes = self.watch(range.clone(), first..=last).await?;
                 revision_bytes = revision_bytes.max(bytes / (last - first + 1));
             }
             width = next_width;
@@ -182,7 +217,9 @@ impl Search<'_> {
         // No event has the first revision, which is that of the empty store.
         while reached < *revisions.end() && *revisions.end() > 1 {
             let Ok(response) = timeout(PROGRESS_INTERVAL, watcher.next()).await else {
-                watcher.request_progress().await?;
+                if self.trusts_progress {
+                    watcher.request_progress().await?;
+                }
                 continue;
             };
             let response = response?.ok_or(Error::Protocol("the watch ended early"))?;
@@ -206,6 +243,21 @@ impl Search<'_> {
             && self.question.accepts(&pair.key, pair.version == 0)
         {
             self.rows.add_event(pair);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::has_reliable_progress;
+
+    #[test]
+    fn progress_is_trusted_from_the_releases_that_have_fixed_it() {
+        for version in ["3.3.27", "3.4.30", "3.5.0-rc.1", "3.5.12"] {
+            assert!(!has_reliable_progress(version), "{version}");
+        }
+        for version in ["3.4.31", "3.5.13", "3.6.0", "3.7.1"] {
+            assert!(has_reliable_progress(version), "{version}");
         }
     }
 }
