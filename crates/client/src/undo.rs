@@ -4,8 +4,8 @@
 //! it never overwrites a later value. The plan holds all old values before the first write, so a compaction
 //! cannot strand it. Versions and create revisions are not restored.
 //!
-//! A pair that fills a whole request leaves no space for the comparison. It is checked by a read instead; see
-//! [`UndoError::Overwritten`].
+//! A pair that fills a whole request leaves no space for the comparison. It is checked by a read instead, and a
+//! change that slips in after that is put back; see [`UndoError::Overwritten`].
 
 use std::io;
 
@@ -87,8 +87,8 @@ pub enum UndoError {
     /// A value exceeds the server's request limit, or the plan exceeds a quota. Nothing was written.
     #[error("{0}")]
     DoesNotFit(String),
-    /// A key that is too large for a transaction changed between its check and its write. The text names the revision
-    /// that has the change.
+    /// A key that is too large for a transaction changed between its check and its write, and the change could not
+    /// be put back. The text names the revision that has it.
     #[error("{0}")]
     Overwritten(String),
 }

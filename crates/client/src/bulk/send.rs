@@ -3,7 +3,8 @@
 use std::io;
 
 use bytes::Bytes;
-use kvorum_proto::etcdserverpb::{RangeRequest, TxnResponse};
+use kvorum_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnResponse};
+use kvorum_proto::mvccpb::KeyValue;
 
 use super::queue::{KeyWrite, WriteQueue};
 use crate::client::Client;
@@ -13,6 +14,8 @@ use crate::txn::Txn;
 
 /// An error message shows this much of a key, which may have megabytes.
 const SHOWN_KEY_BYTES_MAX: usize = 256;
+/// Each further attempt takes another concurrent write within one round trip.
+const PUT_BACK_ATTEMPTS_MAX: usize = 4;
 
 /// Why a queue cannot be written.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +32,7 @@ pub enum BulkError {
     /// The writes would exceed a quota.
     #[error("{0}")]
     NoSpace(String),
-    /// A write without a guard replaced a change, which this revision still has.
+    /// A write without a guard replaced a change, which could not be put back. This revision still has it.
     #[error("key {key} is too large for a transaction, and its write replaced a concurrent change; `get --rev {1}` shows that", key = quote(.0))]
     Overwritten(Bytes, i64),
 }
@@ -52,7 +55,7 @@ pub enum WriteOutcome {
         /// The revision of the write.
         revision: i64,
     },
-    /// A guard failed, so the batch wrote nothing and is still the front one.
+    /// A guard failed, so the batch has changed no value and is still the front one.
     Conflict,
 }
 
@@ -114,32 +117,89 @@ pub async fn write_front(
 
 /// Writes a key that leaves no space for a transaction around it. Returns the revision, or `None` if the guard fails.
 ///
-/// A read takes the place of the guard. It cannot keep out a concurrent writer, so a second read looks for one.
+/// A read takes the place of the guard. It cannot keep out a concurrent writer, so a second read looks for one, whose
+/// change is then put back. The key ends up as if the guard had failed.
 async fn write_alone(client: &Client, write: &KeyWrite) -> Result<Option<i64>, BulkError> {
-    if !guard_holds(client, write, 0).await? {
-        return Ok(None);
-    }
-    let header = match write.to_put() {
-        Some(put) => client.put(&put).await?.header,
-        None => client.delete(&write.to_delete()).await?.header,
+    let (key, put) = (&write.key, write.to_put());
+    let mut replaced = match write_if_unchanged(client, key, put, write.guard).await? {
+        PlainWrite::Skipped => return Ok(None),
+        PlainWrite::Done(revision) => return Ok(Some(revision)),
+        PlainWrite::Replaced(change) => change,
     };
-    let revision = header.unwrap_or_default().revision;
-    match guard_holds(client, write, revision - 1).await? {
-        true => Ok(Some(revision)),
-        false => Err(BulkError::Overwritten(write.key.clone(), revision - 1)),
+    for _ in 0..PUT_BACK_ATTEMPTS_MAX {
+        let put = replaced.pair.take().map(|pair| PutRequest {
+            lease: pair.lease,
+            ..PutRequest::for_key(pair.key, pair.value)
+        });
+        match write_if_unchanged(client, key, put, Some(replaced.own_mod_revision)).await {
+            Ok(PlainWrite::Skipped | PlainWrite::Done(_)) => return Ok(None),
+            Ok(PlainWrite::Replaced(change)) => replaced = change,
+            Err(_) => break,
+        }
     }
+    Err(BulkError::Overwritten(key.clone(), replaced.revision))
 }
 
-async fn guard_holds(client: &Client, write: &KeyWrite, revision: i64) -> Result<bool, Error> {
-    let Some(expected) = write.guard else {
-        return Ok(true);
+/// The result of a write outside a transaction.
+enum PlainWrite {
+    /// The key had changed before.
+    Skipped,
+    /// It has created this revision.
+    Done(i64),
+    Replaced(ReplacedChange),
+}
+
+/// Another client's change between a check and its write.
+struct ReplacedChange {
+    /// The last revision that has it.
+    revision: i64,
+    /// `None` for a delete.
+    pair: Option<KeyValue>,
+    /// The mod revision that our write has left the key with.
+    own_mod_revision: i64,
+}
+
+/// Carries out `put`, or else a delete, if a read shows that the key has the mod revision `guard`.
+async fn write_if_unchanged(
+    client: &Client,
+    key: &Bytes,
+    put: Option<PutRequest>,
+    guard: Option<i64>,
+) -> Result<PlainWrite, Error> {
+    let find_change = async |revision| {
+        let Some(expected) = guard else {
+            return Ok::<_, Error>(None);
+        };
+        let get = RangeRequest {
+            revision,
+            ..RangeRequest::for_key(key.clone())
+        };
+        let pair = client.range(&get).await?.kvs.pop();
+        Ok((mod_revision(&pair) != expected).then_some(pair))
     };
-    let get = RangeRequest {
-        revision,
-        keys_only: true,
-        ..write.to_get()
+    if find_change(0).await?.is_some() {
+        return Ok(PlainWrite::Skipped);
+    }
+    let header = match &put {
+        Some(put) => client.put(put).await?.header,
+        None => match client
+            .delete(&DeleteRangeRequest::for_key(key.clone()))
+            .await?
+        {
+            // Another client was faster, and the revision is not ours.
+            reply if reply.deleted == 0 && guard > Some(0) => return Ok(PlainWrite::Skipped),
+            reply => reply.header,
+        },
     };
-    Ok(mod_revision(&client.range(&get).await?.kvs.pop()) == expected)
+    let revision = header.unwrap_or_default().revision;
+    Ok(match find_change(revision - 1).await? {
+        None => PlainWrite::Done(revision),
+        Some(pair) => PlainWrite::Replaced(ReplacedChange {
+            revision: revision - 1,
+            pair,
+            own_mod_revision: put.map_or(0, |_| revision),
+        }),
+    })
 }
 
 pub(super) fn quote(key: &[u8]) -> String {

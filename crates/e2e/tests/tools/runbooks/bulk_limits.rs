@@ -1,6 +1,8 @@
 //! `import` and `undo --batches` write whatever a put took, or nothing.
 
-use std::fs;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::{fs, thread};
 
 use kvorum_e2e::grpc::LIMIT;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371, Official3536};
@@ -193,4 +195,49 @@ fn import_keeps_a_key_that_appears_after_its_check() {
         "{output:?}"
     );
     assert_eq!(tool.succeed("get a z", ""), "a\nv\nb\nv\n");
+}
+
+/// The import replaced the other client's value, and only said so.
+#[test]
+fn import_without_space_for_a_comparison_keeps_a_concurrent_write() {
+    const MARK: &[u8] = b"vvvv!";
+    let server = start_kvorum(&[NO_FSYNC, "--max-request-bytes=9000"]);
+    let tool = Tool(&server, "");
+    let fits = |bytes: &usize| tool.run("put /a/z", &"v".repeat(*bytes)).code == Some(0);
+    let largest = 8900 + Vec::from_iter(8901..9000).partition_point(fits);
+    tool.succeed("del /a/z", "");
+    let input = json!({"key": "/a/z", "value": format!("{:v<largest$}", "vvvv!")});
+
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("a port").to_string();
+    let relay = || {
+        let (mut client, _) = listener.accept()?;
+        let mut upstream = TcpStream::connect(("127.0.0.1", server.port()))?;
+        let (mut replies, mut back) = (upstream.try_clone()?, client.try_clone()?);
+        thread::spawn(move || io::copy(&mut replies, &mut back));
+        let (mut sent, mut buffer, mut has_written) = (Vec::new(), [0; 4096], false);
+        while let count @ 1.. = client.read(&mut buffer).unwrap_or(0) {
+            sent.extend_from_slice(&buffer[..count]);
+            // The value travels in a probe, in the transaction that is too large, and then in the put.
+            if !has_written && sent.windows(MARK.len()).filter(|it| *it == MARK).count() == 3 {
+                tool.succeed("put /a/z concurrent", "");
+                has_written = true;
+            }
+            upstream.write_all(&buffer[..count])?;
+        }
+        upstream.shutdown(Shutdown::Both)
+    };
+    let output = thread::scope(|scope| {
+        scope.spawn(relay);
+        run_to_completion(
+            &mut etcdctl(&address, "import"),
+            &format!("{input}\n"),
+            LIMIT,
+        )
+    });
+    assert!(
+        output.stderr.contains("skipped 1 key with another value"),
+        "{output:?}"
+    );
+    assert_eq!(tool.succeed("get /a/z", ""), "/a/z\nconcurrent\n");
 }
