@@ -286,7 +286,7 @@ impl Shipper {
     /// Whether the shipper was stopped, and has uploaded its queue and the base that this depends on.
     pub fn is_flushed(&self) -> bool {
         self.is_stopping
-            && self.queue.bytes() == 0
+            && (self.queue.bytes() == 0 || self.is_superseded())
             && (self.evidence.base().is_some() || !self.bases.is_running())
     }
 
@@ -482,6 +482,13 @@ impl Shipper {
         }))
     }
 
+    /// Whether a restore or a recovery has ended the bookmarked chain. An upload would void its record. Only a cluster that
+    /// still has a quorum may do that, and not an old host that boots alone.
+    fn is_superseded(&self) -> bool {
+        let has_record = |it: &Chain| it.uncontested_successions().next().is_some();
+        self.newest_read.is_none() && self.listed.as_ref().is_some_and(has_record)
+    }
+
     /// Continues the bookmarked chain if its last entry is also this member's.
     fn try_resume(&mut self, now: Moment) {
         let Some(listed) = self
@@ -497,6 +504,9 @@ impl Shipper {
         };
         let (end, checkpoint) = (tip.end(), self.start.checkpoint);
         self.start.tip_age = self.start.wall.since(end.time);
+        if self.is_superseded() {
+            return;
+        }
         // The tip was committed before this start, so only another history can have a lower read index.
         if self.newest_read.is_some_and(|read| read.index < end.index) {
             return self.leave_other_history("the backup is ahead of the cluster");

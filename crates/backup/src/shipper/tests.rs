@@ -8,7 +8,7 @@ use kvorum_proto::ids::{LogIndex, Moment};
 use super::{Action, Obstacle, Outcome, Policy, Reading, Shipper, StartingMember};
 use crate::format::{VERSION, decode_records};
 use crate::tests::{at, chain, entry, stored_chain};
-use crate::{Bookmark, Chain, Now, Object, WallTime};
+use crate::{Bookmark, Chain, Marker, Now, Object, Succession, WallTime};
 
 /// A shipper with a bucket that stores everything at once.
 struct Bench {
@@ -159,6 +159,24 @@ fn chain_resumes_only_where_the_log_meets_it() {
             resumes,
             "{history} from {checkpoint} to {applied}"
         );
+    }
+}
+
+/// The last writes of an old host made every export after a recovery ask for a chain.
+#[test]
+fn superseded_chain_goes_on_only_with_a_quorum() {
+    for (is_followed, has_quorum, goes_on) in [
+        (false, false, true),
+        (true, false, false),
+        (true, true, true),
+    ] {
+        let mut folder = stored_chain();
+        let (end, by) = ((at(20).index, at(20).time), chain(2));
+        (folder.markers).extend(is_followed.then_some(Marker::Followed(Succession { end, by })));
+        let mut bench = Bench::start(20, folder);
+        bench.has_quorum = has_quorum;
+        bench.run_seconds(0..5, 1);
+        assert_eq!(bench.uploads > 0, goes_on, "{is_followed} {has_quorum}");
     }
 }
 
