@@ -18,14 +18,21 @@ impl Bucket {
     /// # Errors
     /// A request failed.
     pub async fn clean_up(&self, cleanup: Cleanup) -> io::Result<()> {
-        let (Cleanup::Keep(chain) | Cleanup::Outlive(chain, _) | Cleanup::Delete { chain, .. }) =
-            cleanup;
+        let (Cleanup::Keep(chain)
+        | Cleanup::Outlive(chain, _)
+        | Cleanup::NotePeriod(chain, ..)
+        | Cleanup::Delete { chain, .. }) = cleanup;
         if self.is_other_users_chain(chain).await? {
             return Ok(());
         }
         match cleanup {
             Cleanup::Keep(chain) => self.put_marker(chain, Marker::Keep).await,
             Cleanup::Outlive(chain, by) => self.put_marker(chain, Marker::Outlived(by)).await,
+            Cleanup::NotePeriod(chain, marker, outdated) => {
+                self.put_marker(chain, marker).await?;
+                let names = outdated.into_iter().map(|it| it.path(chain));
+                self.delete(chain, names.collect()).await
+            }
             Cleanup::Delete {
                 chain,
                 bases,

@@ -16,6 +16,7 @@ mod forks;
 pub mod format;
 mod marker;
 mod name;
+mod periods;
 mod plan;
 mod queue;
 mod redaction;

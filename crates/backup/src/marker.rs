@@ -1,5 +1,7 @@
 //! Objects that have no data, and are listed together with a chain's bases.
 
+use std::time::Duration;
+
 use kvorum_proto::ids::LogIndex;
 
 use crate::name::{ChainId, Run, WallTime};
@@ -23,6 +25,8 @@ pub enum Marker {
     Trial,
     /// The member was on trial, and has differed from the voters after this revision.
     Mismatch(i64),
+    /// The member keeps its backup for this long, and zero is for ever. Members with a shorter period go by this one.
+    Period(Duration),
 }
 
 /// Says that another history has taken the place of a chain's.
@@ -46,6 +50,7 @@ impl Marker {
             }
             Self::Trial => format!("{folder}/trial"),
             Self::Mismatch(revision) => format!("{folder}/mismatch-{revision}"),
+            Self::Period(keep) => format!("{folder}/period-{}", keep.as_millis()),
             Self::Keep => format!("{folder}/{KEEP}"),
             Self::Followed(Succession { end, by }) => {
                 format!("{folder}/followed-{}-{}-{}", end.0.0, end.1.0, flatten(by))
@@ -62,6 +67,7 @@ impl Marker {
             [KEEP] => Self::Keep,
             ["trial"] => Self::Trial,
             ["mismatch", revision] => Self::Mismatch(revision.parse().ok()?),
+            ["period", millis] => Self::Period(Duration::from_millis(millis.parse().ok()?)),
             ["followed", index, time, by] => Self::Followed(Succession {
                 end: (LogIndex(index.parse().ok()?), WallTime(time.parse().ok()?)),
                 by: unflatten(by)?,

@@ -16,6 +16,7 @@ use crate::catalog::{Catalog, Chain};
 use crate::forks::{can_follow, contradicts_itself, overlaps};
 use crate::marker::Marker;
 use crate::name::{ChainId, Position, Run, WallTime};
+use crate::periods::writers_period;
 
 /// Milestones per period. It bounds the bookmark, and objects stay longer by this fraction at most.
 const MILESTONES_MAX: u32 = 64;
@@ -103,6 +104,8 @@ pub enum Cleanup {
     Keep(ChainId),
     /// Store [`Marker::Outlived`] with the second chain on the first.
     Outlive(ChainId, ChainId),
+    /// Store a [`Marker::Period`] on the member's chain, and then delete the outdated ones.
+    NotePeriod(ChainId, Marker, Vec<Marker>),
     /// Delete objects in the order of the fields, so that an interruption leaves no base without its log.
     Delete {
         /// The chain.
@@ -232,6 +235,9 @@ impl Retention {
             let is_left = id.member == survey.own.member || ended_by.is_some();
             if has_diverged || is_other_log || (!is_own && survey.is_foreign(id, chain)) {
                 verdict.kept.insert(id);
+            } else if id.member != survey.own.member && self.is_kept_by_writer(id, catalog, at.now)
+            {
+                // It expires later.
             } else if !is_own && ended_by.is_some() && at.may_delete {
                 verdict.cleanups.push(delete_whole(id, chain));
             } else if is_own || (at.is_failing && is_left) {
@@ -239,9 +245,22 @@ impl Retention {
                 verdict.cleanups.extend(self.trim(id, chain, survey, at));
             }
         }
+        // Last, because it needs space, and only in a chain that is known to be there.
+        let own = catalog
+            .get(&survey.own)
+            .filter(|_| at.may_delete && !at.is_failing);
+        if let Some((marker, outdated)) = own.and_then(|it| it.period_update(self.keep)) {
+            (verdict.cleanups).push(Cleanup::NotePeriod(survey.own, marker, outdated));
+        }
         verdict.has_earlier_cluster = survey.shows_earlier_cluster(catalog, &verdict.kept);
         verdict.assert_only_expired_objects_are_deleted(survey.own, catalog);
         verdict
+    }
+
+    /// Whether the chain's member has a longer period than this one, which the end of the chain has not left yet.
+    fn is_kept_by_writer(&self, id: ChainId, catalog: &Catalog, now: WallTime) -> bool {
+        let (period, end) = (writers_period(id, catalog), catalog[&id].end());
+        period > self.keep && end.is_some_and(|it| now.since(it.time) <= period)
     }
 
     fn count_old_milestones(&self, uptime: Duration) -> usize {

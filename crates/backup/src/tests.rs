@@ -14,7 +14,7 @@ use kvorum_proto::raftpb::Entry;
 use crate::format::{FormatError, decode_log, encode_log};
 use crate::plan::plan;
 use crate::queue::LogQueue;
-use crate::retention::{Retention, Standpoint};
+use crate::retention::{Cleanup, Retention, Standpoint};
 use crate::{
     Catalog, Chain, ChainId, Marker, Object, ObjectName, ObjectSource, Position, Run, Stamp,
     Target, TimeDoubt, Unreachable, WallTime, check_time, find_fork, heirs_of, select_chains,
@@ -334,6 +334,72 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
     assert_eq!(kept(&backup), [old, unnamed, live].into());
     backup.record(unnamed, own);
     assert_eq!(kept(&backup), [old, unnamed].into());
+}
+
+/// The member with the shortest period deleted the chains of all others.
+#[test]
+fn ended_chain_expires_by_the_period_of_its_writer() {
+    let of = |member, started| ChainId {
+        member: MemberId(member),
+        started: at(started).time,
+        ..chain(0)
+    };
+    let (own, ended, next) = (of(1, 100), of(2, 10), of(2, 100));
+    let period = |seconds| Marker::Period(Duration::from_secs(seconds));
+    let mut retention = Retention {
+        keep: Duration::from_secs(50),
+        history: None,
+        absorbed: [].into(),
+        milestones: Vec::new(),
+        own_runs: [(own, 0)].into(),
+        contradicted: None,
+    };
+    retention.note_base(at(100), Duration::ZERO);
+    let survey = retention.survey(own, LogIndex(0), retention.keep);
+    let standpoint = Standpoint {
+        now: at(200).time,
+        run: Run::default(),
+        started_at: LogIndex(100),
+        committed: LogIndex(200),
+        is_failing: false,
+        may_delete: true,
+    };
+    for (notes, expires) in [
+        (&[(own, 9)][..], true),
+        (&[(ended, 500)], false),
+        (&[(ended, 0), (ended, 60)], false),
+        (&[(ended, 100)], true),
+        (&[(ended, 500), (next, 60)], true),
+        (&[(ended, 60), (next, 500)], false),
+    ] {
+        let mut backup = Backup::default()
+            .with(own, "a", &[100], &[(101, 200)])
+            .with(ended, "a", &[10], &[(11, 20)])
+            .with(next, "a", &[100], &[(101, 200)]);
+        for (id, seconds) in notes {
+            assert_eq!(
+                Marker::parse(
+                    *id,
+                    &format!("{}/period-{}", id.base_folder(), seconds * 1_000)
+                ),
+                Some(period(*seconds))
+            );
+            backup
+                .0
+                .get_mut(id)
+                .unwrap()
+                .markers
+                .insert(period(*seconds));
+        }
+        let cleanups = retention.judge(&survey, &backup.0, &standpoint).cleanups;
+        let deletes = |it: &Cleanup| matches!(it, Cleanup::Delete { chain, .. } if *chain == ended);
+        assert_eq!(cleanups.iter().any(deletes), expires, "{notes:?}");
+        let outdated = backup.0[&own].markers.iter().copied().collect();
+        assert_eq!(
+            cleanups.last(),
+            Some(&Cleanup::NotePeriod(own, period(50), outdated))
+        );
+    }
 }
 
 /// A short and a long chain of each of three histories. They end at the revisions 20, 30, and so on.

@@ -132,6 +132,11 @@ impl SimBucket {
         let (id, bases, log_before, markers) = match cleanup {
             Cleanup::Keep(id) => return self.mark(*id, Marker::Keep),
             Cleanup::Outlive(id, by) => return self.mark(*id, Marker::Outlived(*by)),
+            Cleanup::NotePeriod(id, marker, outdated) => {
+                let markers = &mut self.folders.entry(*id).or_default().markers;
+                markers.retain(|it| !outdated.contains(it));
+                return self.mark(*id, *marker);
+            }
             Cleanup::Delete {
                 chain,
                 bases,

@@ -182,7 +182,7 @@ pub(super) const BUGS: &[Bug] = &[
         name: "backup retention waits for a new chain on a full disk",
         file: "backup/src/retention.rs",
         drill: Some("backups"),
-        change: ("at.is_failing", "!BUG && at.is_failing"),
+        change: ("(at.is_failing &&", "(!BUG && at.is_failing &&"),
     },
     Bug {
         name: "a backup object is read back only once",

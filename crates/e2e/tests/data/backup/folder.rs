@@ -219,3 +219,25 @@ fn malformed_backup_flags_stop_the_start() {
         }
     }
 }
+
+#[test]
+fn member_notes_its_current_period_for_the_others() {
+    let Some(mut site) = Site::new(&[Kvorum], None) else {
+        return;
+    };
+    for seconds in [9, 8] {
+        site.launch(&[&format!("--kvorum-backup-keep={seconds}s")]);
+        site.wait_for("the note", || {
+            let bases = site.files("base");
+            let entries = bases.last().and_then(|it| it.parent()?.read_dir().ok());
+            let names = entries
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|it| it.file_name());
+            let notes = names.filter(|it| it.to_string_lossy().starts_with("period-"));
+            notes.eq([&*format!("period-{seconds}000")])
+        });
+        site.cluster.terminate(0);
+    }
+}

@@ -336,6 +336,7 @@ impl Simulation {
                     self.check_retention(caller, (chain, is_whole.then_some(log_before)), &before);
                 }
                 Cleanup::Keep(chain) | Cleanup::Outlive(chain, _) => self.check_kept_chain(chain),
+                Cleanup::NotePeriod(..) => {}
             }
         }
         Outcome::CleanedUp(true)
