@@ -39,6 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &[
             "kvorum-go",
             "kvorum-proto",
+            "kvorum-storage",
             "kvorum-backup",
             "kvorum-net",
             "kvorum-threads",
@@ -220,7 +221,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "kvorum-server",
         &[
-            "kvorum-backup-store",
+            "kvorum-storage",
             "kvorum-api",
             "kvorum-auth",
             "kvorum-cli",
@@ -352,6 +353,7 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
             "prefetch-index",
             "prost",
             "rustix",
+            "tempfile",
             "thiserror",
             "tracing",
         ],

@@ -79,10 +79,10 @@ impl Bucket {
     }
 
     /// Makes requests to a folder fail while its disk is not mounted: the one that earlier [`uploads`](Self::uploads)
-    /// went to, or one in this text of `/etc/fstab`.
-    pub fn expect_mounts(&self, fstab: &str) {
+    /// went to, or one that the host lists.
+    pub fn expect_mounts(&self) {
         if let BucketKind::Folder(folder) = &self.kind {
-            folder.expect_mounts(fstab);
+            folder.expect_mounts();
         }
     }
 
@@ -118,6 +118,9 @@ impl Bucket {
         let path = marker.path(chain);
         let stored: Bytes = zstd::encode_all(&format::encode_header(&path)[..], 0)?.into();
         match &self.kind {
+            BucketKind::Folder(folder) if matches!(marker, Marker::Period(_)) => {
+                run_blocking(folder, move |it| it.put_if_owned(chain, &path, stored)).await
+            }
             // A claim clears out unfinished files. These may be for another member's chain, or come while a base is written.
             BucketKind::Folder(folder) if !matches!(marker, Marker::Claim(_)) => {
                 run_blocking(folder, move |it| it.put_unless_present(&path, stored)).await

@@ -5,7 +5,6 @@
 
 mod directory;
 mod identity;
-pub(crate) mod mounts;
 mod sharing;
 
 use std::fs::File;
@@ -18,6 +17,7 @@ use std::{io, iter, mem};
 
 use bytes::Bytes;
 use kvorum_backup::{Chain, ChainId, Object, ObjectName};
+use kvorum_storage::vfs::mounts::ExpectedMounts;
 use kvorum_threads::Mutex;
 use rustix::fs::{Access, Advice, OFlags, access, fadvise};
 use rustix::io::Errno;
@@ -32,6 +32,8 @@ pub use sharing::FolderAccess;
 use sharing::Writers;
 
 const READ_BUFFER_BYTES: u64 = 256 << 10;
+const USED_MOUNT_POINT: &str = "the backup was on a disk there; if that is gone for good, stop this member and \
+                                delete member/state/backup-uploads";
 
 #[derive(Debug)]
 pub(crate) struct Folder {
@@ -56,9 +58,12 @@ impl Folder {
         }
     }
 
-    pub(crate) fn expect_mounts(&self, fstab: &str) {
-        self.known.lock().expected_mounts =
-            mounts::ExpectedMounts::new(fstab, self.uploads.mount_point());
+    pub(crate) fn expect_mounts(&self) {
+        let mut mounts = ExpectedMounts::of_host();
+        if let Some(path) = self.uploads.mount_point() {
+            mounts.add(path, String::new(), USED_MOUNT_POINT);
+        }
+        self.known.lock().expected_mounts = mounts;
     }
 
     /// Fails if an upload would, as far as that shows without one.
@@ -101,6 +106,23 @@ impl Folder {
         match directory.stat(name) {
             Ok(_) => Ok(()),
             Err(_) => directory.write(name, Privacy::Inherited, iter::once(Ok(content))),
+        }
+    }
+
+    /// Stores a marker on the member's chain, unless the path has come to lead to a copy of that.
+    pub(crate) fn put_if_owned(
+        &self,
+        chain: ChainId,
+        name: &str,
+        content: Bytes,
+    ) -> io::Result<()> {
+        let mut known = self.known.lock();
+        let directory = self.open(&mut known, Directory::open)?;
+        let is_owned = known.owns(chain);
+        drop(known);
+        match is_owned && directory.stat(name).is_err() {
+            true => directory.write(name, Privacy::Inherited, iter::once(Ok(content))),
+            false => Ok(()),
         }
     }
 

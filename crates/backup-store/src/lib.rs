@@ -20,7 +20,6 @@ pub use bucket::Bucket;
 pub use codec::ObjectEncoder;
 pub use failure::FailureCause;
 pub use folder::FolderAccess;
-pub use folder::mounts::ExpectedMounts;
 pub use keys::{Identities, Recipients, describe_key_path};
 pub use location::Location;
 pub use reader::BackupReader;

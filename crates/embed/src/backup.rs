@@ -54,11 +54,12 @@ impl Backup {
             warn!(problem, "a setting of the backup may be wrong");
         }
         let (files, vfs) = (&member.files, &member.files.vfs);
-        settings.uploads.read(vfs, settings.bucket.uploads());
-        let fstab = std::fs::read("/etc/fstab").unwrap_or_default();
-        settings
-            .bucket
-            .expect_mounts(&String::from_utf8_lossy(&fstab));
+        let uploads = settings.bucket.uploads();
+        settings.uploads.read(vfs, uploads);
+        if !settings.bookmark.exists(vfs) && !settings.uploads.exists(vfs) {
+            uploads::inherit_mount_point(files, uploads);
+        }
+        settings.bucket.expect_mounts();
         let member = StartingMember {
             cluster: member.identity.cluster,
             member: member.identity.member,

@@ -8,6 +8,7 @@ use kvorum_member::start::{Data, Launch, Preparation, Question, Refusal, Start, 
 use kvorum_runtime::bootstrap::{self, MemberStartError, ask_peers, check_version_compatibility};
 use kvorum_runtime::disk::data_directory::{self, DirectoryError, unlocked_files};
 use kvorum_runtime::disk::defects::unix_seconds;
+use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::OsVfs;
 
 use crate::backup::find_earlier_chain;
@@ -119,8 +120,8 @@ impl StartPreview {
                     start.answers.no_repair = Some(answer.into());
                 }
                 Step::Recover => {
-                    let scratch = tempfile::tempdir()?;
-                    let plan = bootstrap::plan_recovery(&start.files, Some(scratch.path()), dialer);
+                    let scratch = CheckpointDir::scratch(&std::env::temp_dir())?;
+                    let plan = bootstrap::plan_recovery(&start.files, Some(scratch), dialer);
                     let Some(obstacle) = runtime.block_on(plan)?.obstacle else {
                         break text;
                     };

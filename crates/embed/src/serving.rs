@@ -91,6 +91,8 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
     let threads = ThreadGroup::new(tracing::error_span!("member", name = config.name));
     let (mut directory, mut defects, mut downgrade) = (None, None, None);
     let outcome = threads.run(|| {
+        // The planner would refuse too, but only after directories have been created beneath the mount point.
+        kvorum_member::start::check_volumes(&bootstrap::find_missing_volumes(&config))?;
         for line in data_directory::detect_directory_kind(config.data_dir.as_ref())? {
             line.write();
         }

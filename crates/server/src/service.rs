@@ -5,24 +5,19 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{env, fs};
 
-use kvorum_backup_store::ExpectedMounts;
 use kvorum_cli::environment_file;
 use kvorum_config::{BootstrapError, Config, STATUS_OK, parse_initial_cluster};
 use kvorum_embed::binary::UnusableSetting;
 use kvorum_logging::LogLine;
 use kvorum_runtime::bootstrap::MemberStartError;
+use kvorum_storage::vfs::mounts::{ExpectedMount, ExpectedMounts};
 
 /// `EX_CONFIG` of sysexits.h, after which the unit does not restart the member.
 const STATUS_WRONG_SETTING: u8 = 78;
 /// `etcdutl deploy` puts the settings and files of a restore, recovery or replacement here. They outlast a power cut.
 pub(crate) const ONE_USE_DIRECTORY: &str = "/var/lib/kvorum/once";
-/// The second file has the volumes that `etcdutl deploy` has seen, however they are mounted.
-const MOUNT_TABLES: [(&str, &str); 2] = [
-    ("/etc/fstab", "/etc/fstab lists it"),
-    ("/etc/kvorum-mounts", "/etc/kvorum-mounts lists it"),
-];
 const MOUNT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn is_service() -> bool {
@@ -30,38 +25,21 @@ pub(crate) fn is_service() -> bool {
 }
 
 /// Names a volume that one of `paths` is meant to be on, but that is not mounted.
-fn find_missing_volume(paths: &[impl AsRef<OsStr>]) -> Option<io::Error> {
-    let read =
-        |path: &Path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-    let mut mounts = ExpectedMounts::default();
-    for (file, reason) in MOUNT_TABLES {
-        mounts.add_table(&read(file.as_ref()), reason);
-    }
-    let units = fs::read_dir("/etc/systemd/system").into_iter().flatten();
-    for unit in units
-        .flatten()
-        .filter(|it| it.file_name().as_bytes().ends_with(b".mount"))
-    {
-        if let Some(path) = read(&unit.path())
-            .lines()
-            .find_map(|it| it.strip_prefix("Where="))
-        {
-            mounts.add(path.trim().into(), "a mount unit names it");
-        }
-    }
-    let paths = paths.iter().map(Path::new).filter(|it| it.is_absolute());
-    paths.map(|it| mounts.check(it)).find_map(Result::err)
+fn find_missing_volume(paths: &[impl AsRef<OsStr>]) -> Option<ExpectedMount> {
+    let mounts = ExpectedMounts::of_host();
+    let mut paths = paths.iter().map(Path::new).filter(|it| it.is_absolute());
+    paths.find_map(|it| mounts.find_missing(it)).cloned()
 }
 
 /// Names a missing volume that any setting leads to. The backup does not count, because a member runs without it.
-pub(crate) fn find_missing_volume_of_settings() -> Option<io::Error> {
+pub(crate) fn find_missing_volume_of_settings() -> Option<ExpectedMount> {
     let is_needed =
         |name: &OsStr| name.as_bytes().starts_with(b"ETCD_") && name != "ETCD_KVORUM_BACKUP_URL";
     let values = env::vars_os().filter(|it| is_needed(&it.0)).map(|it| it.1);
     find_missing_volume(&Vec::from_iter(values.chain(env::args_os().skip(1))))
 }
 
-/// Blocks until `paths` are on their volumes. On a bare mount point, the member would take its data for lost.
+/// Blocks until `paths` are on their volumes. Outside the unit, the planner refuses a start on a bare mount point.
 pub(crate) fn wait_for_volumes(paths: &[impl AsRef<OsStr>]) {
     let mut reported = String::new();
     while is_service()

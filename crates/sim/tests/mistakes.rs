@@ -76,6 +76,7 @@ fn no_mistake_gives_up_the_real_data() {
         ("snapshots installed", 200),
         ("sources found changed after the agreement", 5),
         ("starts refused for a founder that runs alone", 10),
+        ("starts refused for a missing volume", 10),
         ("starts refused for earlier data", 100),
         ("starts refused on a copy", 3),
         ("upgrades", 40),

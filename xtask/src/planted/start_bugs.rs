@@ -29,6 +29,12 @@ pub(super) const BUGS: &[Bug] = &[
         change: ("!it.finished.is_empty()", "!BUG && !it.finished.is_empty()"),
     },
     Bug {
+        name: "a start founds an empty cluster beneath a listed mount point",
+        file: "member/src/start/volumes.rs",
+        drill: Some("mistakes"),
+        change: ("!may_be_outdated(it)", "(!BUG && !may_be_outdated(it))"),
+    },
+    Bug {
         name: "a start restores again once the deadline is removed",
         file: "member/src/restore/record.rs",
         drill: Some("mistakes"),

@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use kvorum_backup::ChainId;
+use kvorum_storage::vfs::mounts::{ExpectedMounts, is_mount_point, mount_point_of};
 use rustix::fs::Stat;
 use tracing::warn;
 
 use super::directory::Directory;
-use super::mounts::{ExpectedMounts, is_mount_point, mount_point_of};
 use crate::failure::FailureCause;
 
 /// A file system may reuse the numbers of a directory, but not its time of birth.
@@ -51,7 +51,10 @@ impl KnownDirectory {
             Some(path) => {
                 Err(FailureCause::Folder.error(format!("{} is no longer mounted", path.display())))
             }
-            None => self.expected_mounts.check(root),
+            None => match self.expected_mounts.find_missing(root) {
+                Some(missing) => Err(FailureCause::Folder.error(missing.to_string())),
+                None => Ok(()),
+            },
         }
     }
 

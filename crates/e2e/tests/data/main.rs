@@ -17,3 +17,4 @@ mod space;
 mod state_files;
 mod swapped_directories;
 mod switching;
+mod volumes;

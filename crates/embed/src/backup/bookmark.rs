@@ -26,6 +26,10 @@ impl BookmarkFile {
         }
     }
 
+    pub(super) fn exists(&self, vfs: &OsVfs) -> bool {
+        vfs.exists(&self.path).unwrap_or(true)
+    }
+
     pub(super) fn read(&self, vfs: &OsVfs) -> Option<Bookmark> {
         let text = io::read_to_string(vfs.open_file(&self.path, OpenMode::Read).ok()?).ok()?;
         Bookmark::parse(text.strip_suffix(&self.settings)?)

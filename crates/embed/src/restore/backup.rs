@@ -19,7 +19,7 @@ use kvorum_member::restore::RestoreId;
 use kvorum_mvcc::Interval;
 use kvorum_runtime::memory::MemoryPlan;
 use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::{OsVfs, SyncMode};
+use kvorum_storage::vfs::{OsVfs, SyncMode, Vfs};
 use rustix::fs::{Access, access};
 use tracing::{info, warn};
 
@@ -79,8 +79,7 @@ impl<'a> ContinuousBackup<'a> {
     /// warning about the chosen chain.
     fn replay(
         &self,
-        vfs: &OsVfs,
-        scratch: &Path,
+        scratch: &CheckpointDir<impl Vfs>,
         founders: &[ClusterMember],
     ) -> anyhow::Result<(Restored, Predecessors, Option<String>)> {
         let reader = self.open(self.read_identities()?)?;
@@ -97,8 +96,7 @@ impl<'a> ContinuousBackup<'a> {
             (Founders { cluster, members }.check_no_drill_has_followed(&catalog)).map_err(ask)?;
         }
         let warning = select_chains(&mut catalog, chain, self.target, &reader).map_err(ask)?;
-        let directory = CheckpointDir::new(vfs.with_sync(SyncMode::Never), scratch.to_owned());
-        let restored = restore(&catalog, (self.target, now()), &reader, &directory);
+        let restored = restore(&catalog, (self.target, now()), &reader, scratch);
         Ok((restored.map_err(|it| explain(&it))?, note, warning))
     }
 
@@ -154,9 +152,9 @@ impl Source for ContinuousBackup<'_> {
     }
 
     fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
-        let scratch =
-            tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
-        let (restored, _, warning) = self.replay(&self.files.vfs, scratch.path(), founders)?;
+        let scratch = CheckpointDir::scratch(&std::env::temp_dir());
+        let scratch = scratch.context("cannot create a temporary file; set TMPDIR")?;
+        let (restored, _, warning) = self.replay(&scratch, founders)?;
         let keys = restored
             .state
             .read_view()
@@ -186,7 +184,8 @@ impl Source for ContinuousBackup<'_> {
     fn fetch(&self, founders: &[ClusterMember]) -> anyhow::Result<()> {
         let (vfs, state) = (&self.files.vfs, self.snapshot.with_file_name("export"));
         self.files.create_directory(&state)?;
-        let (restored, note, warning) = self.replay(vfs, &state, founders)?;
+        let scratch = CheckpointDir::new(vfs.with_sync(SyncMode::Never), state.clone());
+        let (restored, note, warning) = self.replay(&scratch, founders)?;
         PredecessorsFile::of_source(self.files).write(&note)?;
         for failure in &restored.failures {
             warn!(failure, "a part of the backup is unusable");

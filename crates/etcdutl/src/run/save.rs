@@ -3,24 +3,32 @@
 use std::path::Path;
 
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
+use kvorum_member::official;
 use kvorum_member::recovery::{Purpose, RecoveryError, Survivor};
-use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::{OsVfs, SyncMode};
+use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
 
 use crate::files;
-use crate::scratch::ScratchDirectory;
+use crate::scratch::SnapshotOutput;
 
 /// Saves the whole log's state, as a recovery would keep it: a follower learns late which writes were acknowledged.
 pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandError> {
     let data = line.path_flag("data-dir");
     files::require_exists(&data)?;
-    if !files::is_kvorum_data_dir(&data) && files::has_etcd_database(&data) {
+    // A restore or a replacement sets the contents of `member` aside, in a folder of another name.
+    let is_set_aside = !data.join("member").exists() && data.join("snap").is_dir();
+    let member = match is_set_aside {
+        true => data.clone(),
+        false => data.join("member"),
+    };
+    let vfs = OsVfs::default();
+    if !official::has_own_state(&vfs, &member).unwrap_or(false)
+        && official::has_etcd_database(&vfs, &member).unwrap_or(true)
+    {
         let problem =
             "etcd wrote this directory; its member/snap/db is a snapshot without a checksum";
         return Err(files::file_error(&data, &problem));
     }
-    let member = data.join("member");
     if !member.exists() {
         return Err(files::file_error(
             &data,
@@ -36,9 +44,13 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
         ));
     }
     let log = wal::read(&directories.vfs, &directories.wal).map_err(files::error_with_causes)?;
-    let scratch = ScratchDirectory::beside(output)?;
+    let last_term = log
+        .entries
+        .last()
+        .map_or(log.snapshot.term(), |it| it.term());
+    let file = SnapshotOutput::open(output)?;
     // The data directory may be read-only or full.
-    let segments = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.path().to_owned());
+    let segments = file.scratch.clone();
     let state = match Survivor::load(&directories, log, Purpose::Inspect(Some(segments))) {
         Err(RecoveryError::NoData) => {
             return Err(files::file_error(
@@ -48,11 +60,16 @@ pub(super) fn run_save(output: &Path, line: &ParsedArgs) -> Result<(), CommandEr
         }
         loaded => loaded.map_err(files::error_with_causes)?.into_state(),
     };
-    scratch.save_snapshot(&state, output)?;
+    file.save(&state)?;
     print_text(&format!(
         "Snapshot saved at {}\nIt has revision {}. Other members may have later ones.\n",
         input::display_path(output),
         state.read_view().keys.current_revision()
     ));
+    if is_set_aside {
+        print_text(&format!(
+            "Its log ends in term {last_term}. Of those with the highest term, take the highest revision.\n"
+        ));
+    }
     Ok(())
 }

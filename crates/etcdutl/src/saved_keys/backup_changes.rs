@@ -16,7 +16,7 @@ use kvorum_mvcc::{Interval, Revision, View};
 use super::changes::{ChangeQuery, ChangeSink, SavedReach, list_state, with_previous};
 use super::wall_time;
 use crate::run::{open_and_list, read_identities, replay, select_history};
-use crate::scratch::ScratchDirectory;
+use crate::scratch::temporary_scratch;
 
 /// A member that was down or cut off stamps an entry late. Beyond this doubt, we show no time rather than a wrong one.
 const LATENESS_MAX: Duration = Duration::from_secs(2);
@@ -33,7 +33,7 @@ pub(super) fn list(
     };
     let (reader, mut catalog) = open_and_list(url, read_identities(line)?)?;
     select_history(&mut catalog, &reader, target, line)?;
-    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
+    let scratch = temporary_scratch()?;
     let since = query.since.map(wall_time);
     let mut observer = Observer {
         query,
@@ -45,14 +45,7 @@ pub(super) fn list(
     };
     let mut reach = SavedReach::default();
     loop {
-        let base = replay(
-            &catalog,
-            &reader,
-            target,
-            scratch.path(),
-            Some(&mut observer),
-        )?
-        .base;
+        let base = replay(&catalog, &reader, target, &scratch, Some(&mut observer))?.base;
         if !observer.sink.finish_part() || since.is_some_and(|since| base.time <= since) {
             return Ok(reach);
         }

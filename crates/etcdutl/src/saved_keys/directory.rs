@@ -6,15 +6,13 @@ use kvorum_cli::CommandError;
 use kvorum_member::official::{self, StoppedKeys};
 use kvorum_member::recovery::{Purpose, Survivor};
 use kvorum_mvcc::Interval;
-use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::{OsVfs, SyncMode};
 use kvorum_storage::wal;
 
 use super::Keys;
 use super::database::{DatabaseKeys, lock_against_etcd};
 use super::origin::{LiveCluster, Origin};
 use crate::files;
-use crate::scratch::ScratchDirectory;
+use crate::scratch::temporary_scratch;
 
 /// Applies the member's whole log, as `snapshot save --data-dir` does.
 pub(super) fn load(
@@ -41,8 +39,7 @@ pub(super) fn load(
     let cluster = log.metadata.cluster;
     Origin::Cluster(cluster, [cluster].into()).check(live)?;
     // The data directory may be read-only or full.
-    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
-    let segments = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.path().to_owned());
+    let segments = temporary_scratch()?;
     if has_database {
         let found = official::read_stopped_keys(vfs, member, log.clone(), segments.clone());
         match found.map_err(files::error_with_causes)? {

@@ -21,7 +21,7 @@ use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 
 use crate::files;
 use crate::run::{open_and_list, read_identities, replay, select_history};
-use crate::scratch::ScratchDirectory;
+use crate::scratch::temporary_scratch;
 pub use changes::{ChangeQuery, ChangeSink, SavedChange, SavedReach, list_saved_changes};
 use database::DatabaseKeys;
 pub use origin::LiveCluster;
@@ -142,8 +142,7 @@ fn load_backup(
     if let Some((id, _)) = catalog.iter().find(|(_, chain)| !chain.bases.is_empty()) {
         Origin::Cluster(id.cluster, heirs.remove(&id.cluster).unwrap_or_default()).check(live)?;
     }
-    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
-    let restored = replay(&catalog, &reader, target, scratch.path(), None)?;
+    let restored = replay(&catalog, &reader, target, &temporary_scratch()?, None)?;
     Ok(Keys::State(restored.state.read_view().keys))
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_mvcc::View;
 use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::Vfs;
+use kvorum_storage::vfs::{ScratchVfs, Vfs};
 use kvorum_storage::wal::RecoveredRaftState;
 
 use super::database::EtcdDatabase;
@@ -34,7 +34,7 @@ pub fn read_stopped_keys<V: Vfs>(
     vfs: &V,
     member: &Path,
     mut log: RecoveredRaftState,
-    scratch: CheckpointDir<V>,
+    scratch: CheckpointDir<ScratchVfs>,
 ) -> Result<StoppedKeys, ConversionError> {
     log.hard_state.commit = Some(log.snapshot.index() + log.entries.len() as u64);
     let database = EtcdDatabase::open(vfs, &member.join(SNAP));

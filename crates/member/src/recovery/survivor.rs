@@ -10,7 +10,7 @@ use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::raftpb::{Entry, HardState};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::segment::SegmentId;
-use kvorum_storage::vfs::Vfs;
+use kvorum_storage::vfs::{ScratchVfs, Vfs};
 use kvorum_storage::wal::{AppendTicket, OpenWal, RecoveredRaftState};
 
 use super::plan::{LogPosition, PeerAnswer, RecoveryObstacle, RecoveryPlan, RecoveryToken};
@@ -99,13 +99,13 @@ impl From<ReplayError> for RecoveryError {
 }
 
 /// What a [`Survivor`] is loaded for.
-pub enum Purpose<V> {
+pub enum Purpose {
     /// To [`recover`](Survivor::recover). Like a start, loading removes leftover files. A long log leaves new ones, which
     /// the next start removes unless the recovery has taken place.
     Recover,
     /// Only to read. The new segments are unlinked at once. They are written into this directory, or else into the state
     /// directory.
-    Inspect(Option<CheckpointDir<V>>),
+    Inspect(Option<CheckpointDir<ScratchVfs>>),
 }
 
 /// A stopped member with its whole log applied.
@@ -130,7 +130,7 @@ impl Survivor {
     pub fn load<V: Vfs>(
         files: &HistoryFiles<V>,
         mut log: RecoveredRaftState,
-        purpose: Purpose<V>,
+        purpose: Purpose,
     ) -> Result<Self, RecoveryError> {
         let (vfs, directory) = (&files.vfs, files.state_directory());
         let history = read_history(files, &log)?;
@@ -162,28 +162,11 @@ impl Survivor {
         log.hard_state.term = Some(log.hard_state.term() + TERM_BUMP);
         let members = &state.cluster().membership;
         let removals = plan_single_member(local, members, &mut log, Learners::Promote)?.changes;
-        let scratch = match purpose {
-            Purpose::Inspect(Some(scratch)) => scratch,
-            _ => directory,
-        };
-        let old_files = state.segment_files().len();
-        let mut replay = OfflineState::new(state, scratch.clone());
-        // The log is applied in two parts, because the plan counts its quorum in the membership at the commit index.
-        let (known, uncertain) = log.entries.split_at(committed);
-        let replayed = replay.apply_entries(known).and_then(|_| {
-            let membership = replay.state().cluster().membership.clone();
-            replay.apply_entries(uncertain).map(|_| membership)
-        });
-        let state = replay.into_state();
-        // A replay that has filled the disk must not leave it full.
-        if !is_recovery || replayed.is_err() {
-            for file in &state.segment_files()[old_files..] {
-                scratch
-                    .remove_segment(file.id)
-                    .map_err(ReceiveError::from)?;
-            }
-        }
-        let committed_membership = replayed?;
+        let entries = log.entries.split_at(committed);
+        let (state, committed_membership) = match purpose {
+            Purpose::Inspect(Some(scratch)) => replay_log(state, entries, &scratch, false),
+            _ => replay_log(state, entries, &directory, is_recovery),
+        }?;
 
         // An uncommitted change may or may not have taken effect elsewhere, so the members of both lists are asked.
         let members = committed_membership
@@ -337,6 +320,32 @@ impl Survivor {
         files.save(&self.history).map_err(ConversionError::from)?;
         Ok(revision)
     }
+}
+
+/// Applies the log in two parts, because the plan counts its quorum in the membership at the commit index, which this
+/// returns too. New segments go into `directory`.
+fn replay_log<V: Vfs>(
+    state: Apply,
+    (known, uncertain): (&[Entry], &[Entry]),
+    directory: &CheckpointDir<V>,
+    keeps_segments: bool,
+) -> Result<(Apply, Membership), RecoveryError> {
+    let old_files = state.segment_files().len();
+    let mut replay = OfflineState::new(state, directory.clone());
+    let replayed = replay.apply_entries(known).and_then(|_| {
+        let membership = replay.state().cluster().membership.clone();
+        replay.apply_entries(uncertain).map(|_| membership)
+    });
+    let state = replay.into_state();
+    // A replay that has filled the disk must not leave it full.
+    if !keeps_segments || replayed.is_err() {
+        for file in &state.segment_files()[old_files..] {
+            directory
+                .remove_segment(file.id)
+                .map_err(ReceiveError::from)?;
+        }
+    }
+    Ok((state, replayed?))
 }
 
 /// Skips the IDs of leftover segments, which may not be removed yet. Those of a later snapshot are out of reach.

@@ -10,6 +10,7 @@ use kvorum_storage::wal::{self, WalMetadata};
 
 use super::peers::PeerAnswers;
 use super::refusal::Refusal;
+use super::volumes::MissingVolume;
 use crate::admission::{ARCHIVE_PREFIX, AdmissionRecord, DataOrigin, JoinFlags, RESTORE_RECORD};
 use crate::cluster::{ConfiguredMember, Membership};
 use crate::history::{self, HistoryFiles, HistoryRecord};
@@ -47,6 +48,8 @@ pub struct StartSettings {
     pub v2: V2DataPolicy,
     /// `--kvorum-db-marker`.
     pub has_db_marker: bool,
+    /// The volumes that `--data-dir` and `--wal-dir` should lead to, and do not.
+    pub missing_volumes: Vec<MissingVolume>,
 }
 
 /// What a member's directories hold.

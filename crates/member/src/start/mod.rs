@@ -23,6 +23,7 @@ mod refusal;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 pub use facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
 pub use launch::{CoreParts, StartedMember};
@@ -30,3 +31,4 @@ pub use peers::{NewMember, PeerAnswers, Question};
 pub use plan::{Launch, Preparation, Step, next_step};
 pub use refusal::Refusal;
 pub use steps::Start;
+pub use volumes::{MissingVolume, check_volumes};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::refusal::Refusal;
+use super::volumes;
 use crate::admission::{AdmissionStage, DataOrigin};
 use crate::cluster::{ClusterMember, SettingsConflict};
 use crate::history::HistoryStamp;
@@ -80,6 +81,9 @@ pub enum Launch {
 
 /// Decides on the next step of a start. As in etcd, data overrides the flags that only create a member.
 pub fn next_step(disk: &DiskFacts, settings: &StartSettings, answers: &Answers) -> Step {
+    if let Err(refusal) = volumes::check_volumes(&settings.missing_volumes) {
+        return Step::Refuse(refusal);
+    }
     let planner = Planner::new(disk, settings, answers);
     let data_step = || planner.map_or(Ok(Step::ReadData), |it| it.step());
     restore_step(disk, settings).unwrap_or_else(|| data_step().unwrap_or_else(Step::Refuse))
@@ -357,6 +361,7 @@ impl<'a> Planner<'a> {
     /// The settings and records that the last step has passed over.
     pub(super) fn warnings(&self) -> Vec<(&'static str, String)> {
         let (mut warnings, settings) = (Vec::new(), self.settings);
+        warnings.extend(volumes::warning(&settings.missing_volumes));
         if let Err(Refusal::RestoreRecord(error)) = &self.disk.restores {
             warnings.push(("ignoring the record of earlier restores", error.to_string()));
         }

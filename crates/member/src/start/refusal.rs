@@ -25,6 +25,9 @@ pub enum Refusal {
     /// etcd's data cannot be imported.
     #[error("cannot take over etcd's data directory and convert it to Kvorum's format")]
     Takeover(#[source] Arc<ConversionError>),
+    /// The state or the WAL would lie beneath a bare mount point.
+    #[error("{0}; mount the volume, or remove that entry if it is gone for good")]
+    MissingVolume(String),
     /// An etcd data directory has a database but no WAL.
     #[error(
         "{directory} holds an etcd database (member/snap/db) but no write-ahead log; nothing was \

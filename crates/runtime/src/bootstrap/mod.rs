@@ -11,6 +11,7 @@ mod read_data;
 mod recovery;
 mod repair;
 mod settings;
+mod volumes;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -44,6 +45,7 @@ pub use read_data::read_data;
 pub use recovery::{RecoveryReport, check_data_for_plan, plan_recovery, recover};
 pub use repair::{can_repair, repair};
 pub use settings::{begin, checkpoint_policy, election_timeout, request_timeout};
+pub use volumes::find_missing_volumes;
 
 use crate::MemberIdentity;
 use crate::member::request_ids::RequestIdGenerator;

@@ -1,7 +1,6 @@
 //! `--kvorum-recover`: asks the peers, and prints a plan or carries it out; see [`kvorum_member::recovery`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,7 +12,7 @@ use kvorum_member::recovery::{PeerAnswer, Purpose, RecoveryError, RecoveryObstac
 use kvorum_member::start::{Refusal, Start};
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::OsVfs;
+use kvorum_storage::vfs::{OsVfs, ScratchVfs};
 use kvorum_storage::wal;
 use tracing::{info, warn};
 
@@ -62,11 +61,10 @@ fn refusal(error: RecoveryError) -> Refusal {
 /// The member's data cannot be read, or is unfit for a recovery.
 pub async fn plan_recovery(
     files: &HistoryFiles<OsVfs>,
-    scratch: Option<&Path>,
+    scratch: Option<CheckpointDir<ScratchVfs>>,
     dialer: &Dialer,
 ) -> Result<RecoveryReport, Refusal> {
     let log = wal::read(&files.vfs, &files.wal)?;
-    let scratch = scratch.map(|it| CheckpointDir::new(files.vfs.clone(), it.to_owned()));
     let mut survivor = Survivor::load(files, log, Purpose::Inspect(scratch)).map_err(refusal)?;
     let answers = ask_peers(&mut survivor, dialer).await;
     let plan = survivor.plan(&answers);

@@ -17,6 +17,7 @@ use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::wal;
 
 use super::peer_urls::{configured_peer_urls, founder_urls};
+use super::volumes::find_missing_volumes;
 use crate::memory::MemoryPlan;
 use kvorum_config::{Config, FeatureGate, Url};
 
@@ -56,6 +57,7 @@ pub fn begin(
             false => V2DataPolicy::Refuse,
         },
         has_db_marker: config.kvorum_db_marker,
+        missing_volumes: find_missing_volumes(config),
     };
     Start::new(files.clone(), settings)
 }

@@ -9,7 +9,7 @@ use kvorum_member::cluster::{ClusterMember, ConfiguredMember};
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::V2DataPolicy;
 use kvorum_member::recovery::RecoveryToken;
-use kvorum_member::start::{Start, StartSettings};
+use kvorum_member::start::{MissingVolume, Start, StartSettings};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs as _};
 
@@ -114,6 +114,8 @@ pub(super) struct Host {
     pub(super) mounted: Volume,
     /// The volume that should be mounted, if the host has booted without it.
     pub(super) unmounted: Option<Volume>,
+    /// Whether the host lists a volume that is not mounted.
+    pub(super) misses_listed_volume: bool,
     pub(super) process: Option<Process>,
     /// A process that has not launched its member yet.
     pub(super) starting: Option<(Start<Disk>, Wait)>,
@@ -134,6 +136,7 @@ impl Host {
             settings,
             mounted,
             unmounted: None,
+            misses_listed_volume: false,
             process: None,
             starting: None,
             restore: None,
@@ -184,6 +187,7 @@ impl Host {
             restore: self.restore.as_ref().map(RestoreSetting::identity),
             v2: V2DataPolicy::Refuse,
             has_db_marker: false,
+            missing_volumes: Vec::from_iter(self.misses_listed_volume.then(MissingVolume::default)),
         }
     }
 

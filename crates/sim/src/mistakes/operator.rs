@@ -157,10 +157,12 @@ impl Site {
             let host = &mut self.hosts[index];
             host.unmounted = Some(std::mem::replace(&mut host.mounted, blank));
             host.is_enabled = true;
+            // Most hosts of this drill do not list their volumes, which is the harder case.
+            host.misses_listed_volume = self.ticks.is_multiple_of(5);
         }
         self.keep_others_away(&hosts);
         for index in hosts {
-            if self.random.chance(2, 3) {
+            if self.random.chance(2, 3) || self.hosts[index].misses_listed_volume {
                 self.mount(index);
                 self.maybe_damage(index);
                 self.run_for_random(1, 45);
@@ -184,6 +186,7 @@ impl Site {
             self.change_host(index, |site| {
                 let host = &mut site.hosts[index];
                 host.mounted = host.unmounted.take().expect("checked above");
+                host.misses_listed_volume = false;
             });
         }
     }

@@ -29,12 +29,17 @@ impl Site {
             Refusal::Copy => "starts refused on a copy",
             Refusal::EarlierData(_) => "starts refused for earlier data",
             Refusal::FounderRunsAlone(_) => "starts refused for a founder that runs alone",
+            Refusal::MissingVolume(_) => "starts refused for a missing volume",
             Refusal::Settings(_) => "starts refused for contradicting settings",
             _ => "starts refused otherwise",
         });
     }
 
     pub(super) fn check_launch(&mut self, index: HostIndex, launch: &Launch) {
+        if self.hosts[index].misses_listed_volume {
+            let details = format!("host {index} does");
+            self.violate("no member may run beneath a listed mount point", details);
+        }
         let volume = &mut self.hosts[index].mounted;
         volume.is_left_out = false;
         let has_had_data =

@@ -13,7 +13,7 @@ use super::{
     NEXT_RECEIVED_MANIFEST_NAME, RECEIVED_MANIFEST_NAME, RECEIVING_NAME,
 };
 use crate::segment::{Segment, SegmentDamage, SegmentId};
-use crate::vfs::{DiskSpace, FILE_MODE, OpenMode, Vfs, VfsFile as _, read_whole_file};
+use crate::vfs::{DiskSpace, FILE_MODE, OpenMode, ScratchVfs, Vfs, VfsFile as _, read_whole_file};
 
 /// Maximum size of one write call.
 const WRITE_BYTES: usize = 1 << 20;
@@ -26,6 +26,17 @@ const HASHES_NAME: &str = "hashes";
 pub struct CheckpointDir<V> {
     vfs: V,
     path: PathBuf,
+}
+
+impl CheckpointDir<ScratchVfs> {
+    /// An empty directory on the disk of `folder`, of which nothing outlasts the process.
+    ///
+    /// # Errors
+    ///
+    /// No file can be created in `folder`.
+    pub fn scratch(folder: &Path) -> io::Result<Self> {
+        Ok(Self::new(ScratchVfs::open_in(folder)?, folder.to_owned()))
+    }
 }
 
 impl<V: Vfs> CheckpointDir<V> {

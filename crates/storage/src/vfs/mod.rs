@@ -20,9 +20,11 @@ mod held;
 #[cfg(target_os = "linux")]
 mod last_block;
 mod map;
+pub mod mounts;
 mod os;
 mod output;
 mod recent_prefetches;
+mod scratch;
 
 use std::io;
 use std::path::Path;
@@ -33,6 +35,7 @@ pub use append_buffer::AppendBuffer;
 pub use map::MappedFile;
 pub use os::{OsFile, OsVfs, SyncMode};
 pub use output::BufferedFileWriter;
+pub use scratch::{ScratchFile, ScratchVfs};
 
 /// Owner-only directory permissions, as in etcd.
 pub const DIRECTORY_MODE: u32 = 0o700;

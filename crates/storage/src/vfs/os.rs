@@ -94,6 +94,19 @@ impl OsVfs {
         }
     }
 
+    /// Takes a file that was opened in another way, such as one without a name.
+    #[must_use]
+    pub fn adopt(&self, file: File) -> OsFile {
+        OsFile {
+            file,
+            sync: self.sync,
+            #[cfg(target_os = "linux")]
+            direct: DirectWriter::default(),
+            #[cfg(target_os = "linux")]
+            last_block: LastBlock::default(),
+        }
+    }
+
     /// Creates a private file for writing, or truncates an existing one.
     ///
     /// # Errors
@@ -143,14 +156,7 @@ impl Vfs for OsVfs {
     type File = OsFile;
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<OsFile> {
-        Ok(OsFile {
-            file: self.open_file(path, mode)?,
-            sync: self.sync,
-            #[cfg(target_os = "linux")]
-            direct: DirectWriter::default(),
-            #[cfg(target_os = "linux")]
-            last_block: LastBlock::default(),
-        })
+        Ok(self.adopt(self.open_file(path, mode)?))
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {

@@ -106,3 +106,19 @@ fn saved_keys_of_another_cluster_need_the_flag() {
     site.assert_restores("export -o own.db", 2);
     assert_eq!(site.etcdctl("diff --from own.db").stderr, "");
 }
+
+#[test]
+fn clusters_that_share_a_url_are_reported_and_never_mixed() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    let Some((site, mut other)) = start_single_member(&[]).zip(Site::new(&[Kvorum], None)) else {
+        return;
+    };
+    let own = site.put_and_ship("own");
+    let chain = site.spans()[0]["chain"].as_str().expect("an ID").to_owned();
+    other.launch(&["--kvorum-backup-url", &site.url]);
+    other.put_and_ship("other");
+    other.put_and_ship("newer");
+    other.wait_for("a finding", || other.doctor().contains("[shared-backup]"));
+    site.assert_fails("verify", &["choose one with --chain"]);
+    site.assert_restores(&format!("verify --chain {chain}"), own);
+}

@@ -6,7 +6,7 @@ use kvorum_e2e::peers::ServerUnderTest::Kvorum;
 use kvorum_e2e::peers::kvorum_etcdutl_binary;
 use kvorum_e2e::warnings::{self, causes};
 
-use super::setup::{Site, start_single_member};
+use super::setup::{Site, file_name, start_single_member};
 
 #[test]
 fn restore_from_a_file_is_recorded_unless_it_is_done_by_hand() {
@@ -75,4 +75,37 @@ fn recovery_is_recorded() {
     site.cluster.restart(0);
     site.assert_restores("verify", site.put_and_ship("recovered"));
     site.assert_restores(&format!("verify --to-revision {old}"), old);
+}
+
+/// Moving the old folder back lowered the revision, so watchers missed changes, and exports asked for a chain.
+#[test]
+fn restore_is_undone_by_restoring_the_data_that_it_has_set_aside() {
+    warnings::allow(causes::OTHER_CLUSTER);
+    warnings::allow(causes::OTHER_SETTINGS);
+    let Some(mut site) = start_single_member(&[]) else {
+        return;
+    };
+    site.assert_restores("export -o out.db", site.put_and_ship("early"));
+    site.put_and_ship("wanted");
+    site.cluster.terminate(0);
+    site.launch(&["--kvorum-restore=out.db"]);
+    let seen = site.put_and_ship("undone");
+
+    let entries = std::fs::read_dir(site.cluster.data_directory(0).join("member"));
+    let mut paths = entries.expect("a folder").flatten().map(|it| it.path());
+    let old = paths.find(|it| file_name(it).starts_with("replaced-by-restore-"));
+    let mut save = Command::new(kvorum_etcdutl_binary());
+    save.args(["snapshot", "save", "undo.db", "--data-dir"]);
+    let saved = site.run(save.arg(old.expect("the old data is kept")));
+    assert!(
+        saved.stdout.contains("revision 3.") && saved.stdout.contains("in term 2."),
+        "{saved:?}"
+    );
+    site.cluster.terminate(0);
+    site.launch(&["--kvorum-restore=undo.db"]);
+
+    assert_eq!(site.etcdctl("get key").stdout, "key\nwanted\n");
+    let watched = site.etcdctl(&format!("watch key --rev {}", seen + 1));
+    assert!(watched.stderr.contains("compacted"), "{watched:?}");
+    site.assert_restores("verify", site.put_and_ship("later"));
 }

@@ -1,9 +1,11 @@
-//! The backup has no secret that lets its reader log in.
+//! The backup has no secret that lets its reader log in, and its readers leave no plaintext behind.
 
+use std::fs::{self, File};
 use std::process::Command;
+use std::time::UNIX_EPOCH;
 
 use kvorum_e2e::http;
-use kvorum_e2e::peers::third_party_file;
+use kvorum_e2e::peers::{kvorum_etcdutl_binary, third_party_file};
 
 use super::setup::start_single_member;
 
@@ -46,4 +48,50 @@ fn token_of_a_login_is_not_in_the_backup() {
     site.assert_restores("verify", 2);
     site.cluster.restart(0);
     site.expect_log_line("resumed the backup chain");
+}
+
+/// `kill -9` left the values in the temporary folder. A folder whose time has not changed has never had a file's name, so no
+/// moment of a kill would leave one.
+#[test]
+fn readers_of_a_backup_give_no_file_a_name() {
+    let Some(mut site) = start_single_member(&[]) else {
+        return;
+    };
+    // More than stays in memory.
+    site.put_random_megabytes(10);
+    let revision = site.put_and_ship("secret");
+    let folder = site.cluster.folder().join("temporary");
+    fs::create_dir(&folder).expect("a writable folder");
+    let handle = File::open(&folder).expect("a folder");
+    handle.set_modified(UNIX_EPOCH).expect("our own folder");
+    site.variables
+        .push(("TMPDIR".into(), folder.display().to_string()));
+    let assert_untouched = |what: &str| {
+        let time = handle.metadata().and_then(|it| it.modified());
+        assert_eq!(time.expect("a folder"), UNIX_EPOCH, "{what}");
+    };
+
+    site.assert_restores("verify", revision);
+    assert_untouched("verify");
+    for line in ["undo key --from URL", "history key --from URL"] {
+        assert_eq!(site.etcdctl(line).code, Some(0), "{line}");
+        assert_untouched(line);
+    }
+    let mut check = site.cluster.build_launch_command(0);
+    let checked = site.run(check.args(["--kvorum-check", "--kvorum-restore", &site.url]));
+    assert!(checked.stdout.contains("with 11 keys"), "{checked:?}");
+    assert_untouched("the check");
+
+    // The limit lets a segment through, and ends the export within the snapshot.
+    let mut export = Command::new("/usr/bin/prlimit");
+    export
+        .args(["--core=0", "--fsize=10400000"])
+        .arg(kvorum_etcdutl_binary());
+    let cut = site.run(export.args(["backup", "export", "-o", "temporary/out.db", &site.url]));
+    assert_ne!(cut.code, Some(0), "{cut:?}");
+    assert_untouched("export");
+    for _ in 0..2 {
+        site.assert_restores("export -o temporary/out.db", revision);
+        assert_eq!(fs::read_dir(&folder).expect("a folder").count(), 1);
+    }
 }

@@ -1,7 +1,6 @@
 //! `backup export`, and `backup verify`, which is an export without the file.
 
 use std::io;
-use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use chrono::Local;
@@ -13,23 +12,21 @@ use kvorum_backup_store::BackupReader;
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_stderr, print_text, time};
 use kvorum_member::recovery::revision_after_recovery;
-use kvorum_storage::checkpoint::CheckpointDir;
-use kvorum_storage::vfs::{OsVfs, SyncMode};
 
 use super::list;
 use super::open::{open_and_list, read_identities};
-use crate::scratch::ScratchDirectory;
+use crate::scratch::{Scratch, SnapshotOutput, temporary_scratch};
 
 /// How far a member's clock may be ahead of this machine's.
 const CLOCK_LEAD_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
     let output = line.path_flag("output");
-    let scratch = ScratchDirectory::beside(&output)?;
+    let file = SnapshotOutput::open(&output)?;
     let target = parse_target(line)?;
-    let (restored, newest_revision, _) = restore_backup(url, target, line, scratch.path())?;
+    let (restored, newest_revision, _) = restore_backup(url, target, line, &file.scratch)?;
     let replaces = output.exists();
-    scratch.save_snapshot(&restored.state, &output)?;
+    file.save(&restored.state)?;
     print_summary(&restored);
     // A recovery or a restore that the backup has missed has gone by the clock too.
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -47,9 +44,9 @@ pub(crate) fn run_export(url: &[u8], line: &ParsedArgs) -> Result<(), CommandErr
 }
 
 pub(crate) fn run_verify(url: &[u8], line: &ParsedArgs) -> Result<(), CommandError> {
-    let scratch = ScratchDirectory::create(&std::env::temp_dir())?;
+    let scratch = temporary_scratch()?;
     let target = parse_target(line)?;
-    let (restored, _, newest_time) = restore_backup(url, target, line, scratch.path())?;
+    let (restored, _, newest_time) = restore_backup(url, target, line, &scratch)?;
     // Records of the base are verified when they are read.
     kvorum_snapshot::write(&restored.state, &mut io::sink())
         .map_err(|error| CommandError::error(format!("chain {}: {error}", restored.chain)))?;
@@ -94,7 +91,7 @@ fn restore_backup(
     url: &[u8],
     target: Target,
     line: &ParsedArgs,
-    scratch: &Path,
+    scratch: &Scratch,
 ) -> Result<(Restored, i64, WallTime), CommandError> {
     let (reader, mut catalog) = open_and_list(url, read_identities(line)?)?;
     let newest_revision = catalog
@@ -139,7 +136,7 @@ pub(crate) fn replay(
     catalog: &Catalog,
     reader: &BackupReader,
     target: Target,
-    scratch: &Path,
+    scratch: &Scratch,
     observer: Option<&mut (dyn ReplayObserver + '_)>,
 ) -> Result<Restored, CommandError> {
     try_replay(catalog, reader, target, scratch, observer)
@@ -150,11 +147,10 @@ fn try_replay(
     catalog: &Catalog,
     reader: &BackupReader,
     target: Target,
-    scratch: &Path,
+    scratch: &Scratch,
     observer: Option<&mut (dyn ReplayObserver + '_)>,
 ) -> Result<Restored, RestoreError> {
-    let scratch = CheckpointDir::new(OsVfs::new(SyncMode::Never), scratch.to_owned());
-    let restored = restore_observed(catalog, (target, now()), reader, &scratch, observer)?;
+    let restored = restore_observed(catalog, (target, now()), reader, scratch, observer)?;
     for failure in &restored.failures {
         print_stderr(&format!("Warning: {failure}."));
     }

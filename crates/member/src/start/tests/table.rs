@@ -24,7 +24,8 @@ use crate::restore::{
     RestoreTerms,
 };
 use crate::start::{
-    Contents, Data, DiskFacts, Launch, MemberData, Preparation, Refusal, Start, StartSettings, Step,
+    Contents, Data, DiskFacts, Launch, MemberData, MissingVolume, Preparation, Refusal, Start,
+    StartSettings, Step,
 };
 
 type Named<T> = (&'static str, T);
@@ -341,6 +342,7 @@ fn plan_beside_backup(
         restore: None,
         v2: V2DataPolicy::Refuse,
         has_db_marker: false,
+        missing_volumes: Vec::new(),
     };
     settings.iter().for_each(|change| change(&mut flags));
     let files = HistoryFiles {
@@ -467,6 +469,70 @@ fn backup_with_data_stops_only_the_founding_of_an_empty_cluster() {
         }
     }
     assert!(refusals > 10, "{refusals}");
+}
+
+#[test]
+fn missing_volume_stops_every_start_unless_its_entry_may_be_outdated() {
+    fn lack(
+        settings: &mut StartSettings,
+        [is_attached, has_data_beneath, is_in_container]: [bool; 3],
+    ) {
+        settings.missing_volumes.push(MissingVolume {
+            description: String::new(),
+            is_attached,
+            has_data_beneath,
+            is_in_container,
+        });
+    }
+    let volumes: [(&str, ChangeSettings, bool); 6] = [
+        ("bare", |it| lack(it, [false, false, false]), true),
+        (
+            "attached, old copy beneath",
+            |it| lack(it, [true, true, false]),
+            true,
+        ),
+        (
+            "attached to a container",
+            |it| lack(it, [true, false, true]),
+            true,
+        ),
+        (
+            "gone, data beneath",
+            |it| lack(it, [false, true, false]),
+            false,
+        ),
+        (
+            "listed by an image",
+            |it| lack(it, [false, false, true]),
+            false,
+        ),
+        (
+            "one gone, one bare",
+            |it| {
+                lack(it, [false, true, false]);
+                lack(it, [false, false, false]);
+            },
+            true,
+        ),
+    ];
+    for (volume, lack, is_refused) in volumes {
+        for (disk, change) in DISKS {
+            for (setting, set) in SETTINGS {
+                let names = |settings: &[_]| {
+                    Vec::from_iter(plan(*change, settings, &[]).1.iter().map(name))
+                };
+                let expected = match is_refused {
+                    true => vec!["!MissingVolume".to_owned()],
+                    false => names(&[*set]),
+                };
+                assert_eq!(
+                    names(&[*set, lack]),
+                    expected,
+                    "{volume}: {disk} with {setting}"
+                );
+            }
+        }
+    }
 }
 
 /// Of three founders that start together, two may have uploaded a base by the time that the third lists the backup.
