@@ -2,17 +2,19 @@
 
 use kvorum_config::Config;
 use kvorum_member::start::MissingVolume;
-use kvorum_storage::vfs::OsVfs;
 use kvorum_storage::vfs::mounts::{ExpectedMounts, is_in_application_container};
 use kvorum_storage::wal;
+
+use crate::disk::data_directory::unlocked_files;
 
 /// The input of [`check_volumes`](kvorum_member::start::check_volumes).
 #[must_use]
 pub fn find_missing_volumes(config: &Config) -> Vec<MissingVolume> {
-    let (member, log) = (config.member_directory(), config.wal_directory());
+    let files = unlocked_files(config);
+    let (member, log) = (files.member, files.wal);
     // Both etcd and Kvorum keep a file there.
     let has_state = (member.join("snap").read_dir()).is_ok_and(|mut it| it.next().is_some());
-    let has_log = wal::exists(&OsVfs::default(), &log).unwrap_or(false);
+    let has_log = wal::exists(&files.vfs, &log).unwrap_or(false);
     let mounts = ExpectedMounts::of_host();
     let directories = [(member.join("state"), has_state), (log, has_log)];
     let missing = directories
