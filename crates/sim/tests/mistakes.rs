@@ -80,6 +80,7 @@ fn no_mistake_gives_up_the_real_data() {
         ("sources found changed after the agreement", 5),
         ("starts refused after a removal", 10),
         ("starts refused for a founder that runs alone", 10),
+        ("starts refused for a missing volume", 10),
         ("starts refused for earlier data", 100),
         ("starts refused on a copy", 3),
         ("upgrades", 40),

@@ -25,6 +25,7 @@ mod refusal;
 mod steps;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 pub use facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
 pub use force_once::ForceRecord;
@@ -33,3 +34,4 @@ pub use peers::{NewMember, PeerAnswers, Question};
 pub use plan::{Launch, Preparation, Step, next_step};
 pub use refusal::Refusal;
 pub use steps::Start;
+pub use volumes::{MissingVolume, check_volumes};

@@ -6,6 +6,7 @@ use super::facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData,
 use super::force_once::ForceRecord;
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::refusal::Refusal;
+use super::volumes;
 use crate::admission::{AdmissionStage, DataOrigin, JoinFlags};
 use crate::cluster::{ClusterMember, SettingsConflict};
 use crate::history::HistoryStamp;
@@ -86,6 +87,9 @@ pub enum Launch {
 
 /// Decides on the next step of a start. As in etcd, data overrides the flags that only create a member.
 pub fn next_step(disk: &DiskFacts, settings: &StartSettings, answers: &Answers) -> Step {
+    if let Err(refusal) = volumes::check_volumes(&settings.missing_volumes) {
+        return Step::Refuse(refusal);
+    }
     let planner = Planner::new(disk, settings, answers);
     let data_step = || planner.map_or(Ok(Step::ReadData), |it| it.step());
     restore_step(disk, settings).unwrap_or_else(|| data_step().unwrap_or_else(Step::Refuse))
@@ -386,6 +390,7 @@ impl<'a> Planner<'a> {
     /// The settings and records that the last step has passed over.
     pub(super) fn warnings(&self) -> Vec<(&'static str, String)> {
         let (mut warnings, settings) = (Vec::new(), self.settings);
+        warnings.extend(volumes::warning(&settings.missing_volumes));
         if let Err(Refusal::RestoreRecord(error)) = &self.disk.restores {
             warnings.push(("ignoring the record of earlier restores", error.to_string()));
         }

@@ -30,6 +30,7 @@ impl Site {
             Refusal::Removed => "starts refused after a removal",
             Refusal::EarlierData(_) => "starts refused for earlier data",
             Refusal::FounderRunsAlone(_) => "starts refused for a founder that runs alone",
+            Refusal::MissingVolume(_) => "starts refused for a missing volume",
             Refusal::Settings(_) => "starts refused for contradicting settings",
             _ => "starts refused otherwise",
         });
@@ -37,6 +38,10 @@ impl Site {
 
     pub(super) fn check_launch(&mut self, index: HostIndex, launch: &Launch) {
         let has_used_force = self.hosts[index].has_used_force;
+        if self.hosts[index].misses_listed_volume {
+            let details = format!("host {index} does");
+            self.violate("no member may run beneath a listed mount point", details);
+        }
         let volume = &mut self.hosts[index].mounted;
         volume.is_left_out = false;
         let has_had_data =
