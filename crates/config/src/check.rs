@@ -26,6 +26,20 @@ pub struct CheckedConfig {
     pub problems: Vec<Problem>,
     /// The warnings that the member would log about its settings.
     pub warnings: Vec<LogLine>,
+    /// Whether the result is wanted as JSON.
+    pub is_json: bool,
+}
+
+impl CheckedConfig {
+    /// The names of the `ETCD_*` variables that belong to no flag.
+    #[must_use]
+    pub fn unknown_variables(&self) -> Vec<String> {
+        let lines = self.warnings.iter();
+        let lines = lines.filter(|it| it.message() == environment::UNRECOGNIZED);
+        let settings = lines.filter_map(|it| it.field_value("environment-variable")?.as_str());
+        let names = settings.filter_map(|it| it.split('=').next());
+        names.map(str::to_owned).collect()
+    }
 }
 
 /// Checks the settings if `--kvorum-check` or its variable asks for that. The inner error is the help or the version.
@@ -45,7 +59,10 @@ pub fn check_if_requested(
         arguments.iter().map(AsRef::as_ref).partition(is_request);
     let variable = environment::non_empty_variable(variables, &flags::variable_name(FLAG));
     let is_requested = !requests.is_empty() || variable.is_some_and(is_not_false);
-    is_requested.then(|| check_settings(&arguments, variables))
+    let is_json = requests.iter().any(|it| {
+        arguments::split_flag(it).is_some_and(|(_, value)| value == Some("json".as_ref()))
+    });
+    is_requested.then(|| check_settings(&arguments, variables, is_json))
 }
 
 fn is_not_false(value: &OsStr) -> bool {
@@ -56,6 +73,7 @@ fn is_not_false(value: &OsStr) -> bool {
 fn check_settings(
     arguments: &[&OsStr],
     variables: &[(OsString, OsString)],
+    is_json: bool,
 ) -> Result<CheckedConfig, EarlyExit> {
     let mut config = Config::defaults();
     let command_line = arguments::parse_command_line(arguments, &mut config);
@@ -100,5 +118,6 @@ fn check_settings(
         warnings: lines
             .filter(|line| line.level() >= LogLevel::Warn)
             .collect(),
+        is_json,
     })
 }

@@ -50,6 +50,9 @@ pub(super) struct ParsedEnvironment {
 pub(super) const CONFLICT: &str = "conflicting environment variable is shadowed by corresponding command-line flag \
                                    (either unset environment variable or disable flag))";
 
+/// etcd's warning about a variable that belongs to no flag.
+pub(super) const UNRECOGNIZED: &str = "unrecognized environment variable";
+
 pub(super) fn non_empty_variable<'a>(
     variables: &'a [(OsString, OsString)],
     name: &str,
@@ -172,7 +175,7 @@ fn report_shadowed_and_unknown_variables(
                 format!("use {BACKUP_PREFIX}_URL, _INTERVAL, _KEEP or _RECIPIENTS, or unset it"),
             ));
         } else if variable.starts_with(PREFIX) && !NON_FLAG_VARIABLES.contains(&&*variable) {
-            let line = LogLine::warn("unrecognized environment variable");
+            let line = LogLine::warn(UNRECOGNIZED);
             let setting = format!("{variable}={}", secrets::redact(&variable, value));
             out.lines.push(line.field("environment-variable", setting));
         }

@@ -516,7 +516,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("kvorum-backup-recipients", Path(|c| &mut c.kvorum_backup_recipients), "", Works,
             "File of age public keys, one per line, for which the backup is encrypted."),
         flag("kvorum-check", Bool(|c| &mut c.kvorum_check), "false", Works,
-            "Say what the next start will do, or report all problems with the settings, certificates, data directory and disk space, and exit with 0 or 1. Changes nothing.")
+            "Say what the next start will do, or report all problems with the settings, certificates, data directory and disk space, and exit with 0 or 1. Changes nothing. --kvorum-check=json prints JSON.")
             .without_config_file_key(),
         flag("kvorum-checkpoint-pause",
             Duration(|c| &mut c.kvorum_checkpoint_pause),
@@ -577,7 +577,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("kvorum-restore-until", Text(|c| &mut c.kvorum_restore_until), "", Works,
             "Time after which --kvorum-restore has no effect. Needed to restore from a read-only place, or from the same one again."),
         flag("kvorum-recover", Text(|c| &mut c.kvorum_recover), "", Works,
-            "Recover from a lost quorum: 'plan' shows what this member would keep and prints a token; the token makes it the only member. Also works beside --config-file."),
+            "Recover from a lost quorum: 'plan' shows what this member would keep and prints a token, and 'plan-json' does so in JSON; the token makes it the only member. Also works beside --config-file."),
         flag("kvorum-repair", Bool(|c| &mut c.kvorum_repair), "true", Works,
             "At startup, replace a damaged or diverged checkpoint with the data of a peer."),
         flag("kvorum-scrub-pause",

@@ -390,7 +390,13 @@ impl Config {
     /// Whether to print a recovery plan instead of starting.
     #[must_use]
     pub fn plans_recovery(&self) -> bool {
-        self.kvorum_recover == "plan"
+        self.kvorum_recover == "plan" || self.plans_recovery_as_json()
+    }
+
+    /// Whether that plan is for a program.
+    #[must_use]
+    pub fn plans_recovery_as_json(&self) -> bool {
+        self.kvorum_recover == "plan-json"
     }
 
     /// Whether the process becomes a v2 proxy if v2 discovery finds the cluster full.

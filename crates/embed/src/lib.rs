@@ -30,6 +30,7 @@ mod security;
 mod server;
 mod serving;
 mod start;
+mod start_names;
 mod upkeep;
 
 pub use builder::Builder;
@@ -43,8 +44,9 @@ pub mod binary {
     pub use crate::backup::BackupSettings;
     pub use crate::error::UnusableSetting;
     pub use crate::limits::{OpenFileLimitTooLow, client_connections_max};
-    pub use crate::preview::{StartPreview, preview_start};
+    pub use crate::preview::{PreviewedStep, StartPreview, preview_start};
     pub use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, certificate_problems};
     pub use crate::server::{Opened, downgrade_target, wait_until_admitted};
     pub use crate::serving::Host;
+    pub use crate::start_names::{name_of_failure, name_of_obstacle};
 }

@@ -13,16 +13,32 @@ use kvorum_storage::vfs::OsVfs;
 use crate::backup::find_earlier_chain;
 use crate::restore::{Restore, RestoreEffect, RestoreRequest, find_unused_restore_flags};
 use crate::security::dialer_for_check;
+use crate::start_names::{name_of_failure, name_of_step};
 
 /// Damage is reported only if this many readings find the same. A running server changes its files during a reading,
 /// which looks like damage in a different place each time.
 const READINGS: usize = 4;
 
+/// One step of the next start.
+#[derive(Debug)]
+pub struct PreviewedStep {
+    /// Its stable name, for programs.
+    pub name: &'static str,
+    /// A phrase about the member.
+    pub text: String,
+}
+
 /// What the next start would do.
 #[derive(Debug, Default)]
 pub struct StartPreview {
-    /// Its steps, each as a phrase about the member.
-    pub steps: Vec<String>,
+    /// Its steps.
+    pub steps: Vec<PreviewedStep>,
+    /// The stable name of the reason for which the planner would end it.
+    pub refusal: Option<&'static str>,
+    /// The last revision of the state that it would restore.
+    pub restored_revision: Option<i64>,
+    /// Whether the settings describe another member or cluster than the data does.
+    pub do_settings_contradict_data: bool,
     /// The settings that would have no effect.
     pub warnings: Vec<LogLine>,
     /// The reasons for a failure that lie in the settings or the cluster.
@@ -40,7 +56,10 @@ pub fn preview_start(config: &Config, asks_peers: bool) -> StartPreview {
     preview.data_problems = data_directory::find_access_problems(config);
     preview.lacks_access = !preview.data_problems.is_empty();
     let planned = preview.plan(config, asks_peers);
-    planned.unwrap_or_else(|error| preview.add_problem(config, &error));
+    if let Err(error) = planned {
+        preview.refusal = Some(name_of_failure(&error));
+        preview.add_problem(config, &error);
+    }
     preview
 }
 
@@ -57,10 +76,11 @@ impl StartPreview {
         let mut start = bootstrap::begin(config, &files, identity)?;
         let taken = self.take_steps(config, &mut start, request.as_ref(), asks_peers);
         if taken.is_err() {
-            let steps = self.steps.drain(..);
+            let steps = self.steps.drain(..).map(|it| it.text);
             let warn = |step| LogLine::warn(format!("before it fails, the member {step}"));
             self.warnings.extend(steps.map(warn));
         }
+        self.do_settings_contradict_data = start.do_settings_contradict_data();
         for (message, reason) in start.warnings() {
             let warning = LogLine::warn(message).field("reason", reason);
             self.warnings.push(warning);
@@ -78,9 +98,11 @@ impl StartPreview {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_all().build()?;
         let (runtime, dialer) = (runtime.handle(), &dialer_for_check(config));
+        let mut name;
         let last = loop {
             let step = start.next_step();
             let text = start.describe(&step);
+            name = name_of_step(&step);
             match step {
                 Step::ReadData if self.examine_data(config, start) => {}
                 Step::ReadData => {
@@ -99,20 +121,25 @@ impl StartPreview {
                         start.add_lists(runtime.block_on(ask_peers(config, dialer, question))?);
                     }
                 }
-                Step::Prepare(preparation) if start.assume(preparation) => self.steps.push(text),
+                Step::Prepare(preparation) if start.assume(preparation) => {
+                    self.add_step(name, text);
+                }
                 Step::Restore => {
                     let request = request.expect("the settings ask for it");
                     let restore = Restore::new(request, start, runtime)?;
                     let preparation = match restore.preview(runtime, dialer)? {
-                        RestoreEffect::Restores(details, doubts) => {
-                            self.warnings.extend(doubts.into_iter().map(LogLine::warn));
-                            break format!("{text}: {details}");
+                        RestoreEffect::Restores(state) => {
+                            self.restored_revision = state.revision;
+                            self.warnings
+                                .extend(state.doubts.into_iter().map(LogLine::warn));
+                            break format!("{text}: {}", state.description);
                         }
                         RestoreEffect::Ignored => Preparation::IgnoreRestore,
                         RestoreEffect::SetsDataAside => Preparation::SetDataAside,
                     };
                     start.assume_restore_by_others(preparation);
-                    self.steps.push(start.describe(&Step::Prepare(preparation)));
+                    let step = Step::Prepare(preparation);
+                    self.add_step(name_of_step(&step), start.describe(&step));
                 }
                 Step::Repair if !runtime.block_on(bootstrap::can_repair(config, start, dialer)) => {
                     let answer = RepairError::NoSender("none answers".to_owned());
@@ -126,7 +153,7 @@ impl StartPreview {
                     };
                     start.settings.recovery_token = None;
                     let text = format!("refuses to recover, which voids the token: {obstacle}");
-                    self.steps.push(text);
+                    self.add_step("refuse_recovery", text);
                 }
                 Step::Launch(Launch::Join(new)) => {
                     runtime.block_on(check_version_compatibility(config, dialer, &new))?;
@@ -136,8 +163,12 @@ impl StartPreview {
                 _ => break text,
             }
         };
-        self.steps.push(last);
+        self.add_step(name, last);
         Ok(())
+    }
+
+    fn add_step(&mut self, name: &'static str, text: String) {
+        self.steps.push(PreviewedStep { name, text });
     }
 
     /// Reads the data, and reports all lasting problems but the first, which the planner returns. Returns false if it

@@ -37,7 +37,9 @@ pub(crate) fn adopt_packaged_settings(
     );
     let is_bare = matches!(
         words[..],
-        ["kvorum-check" | "kvorum-check=true" | "kvorum-recover=plan"] | ["kvorum-recover", "plan"]
+        ["kvorum-check" | "kvorum-check=true" | "kvorum-check=json"]
+            | ["kvorum-recover=plan" | "kvorum-recover=plan-json"]
+            | ["kvorum-recover", "plan" | "plan-json"]
     );
     if variables
         .iter()
@@ -48,7 +50,7 @@ pub(crate) fn adopt_packaged_settings(
     if !is_bare {
         let is_inquiry = words
             .iter()
-            .any(|it| it.starts_with("kvorum-check") || *it == "kvorum-recover=plan");
+            .any(|it| it.starts_with("kvorum-check") || it.starts_with("kvorum-recover=plan"));
         if let Some(file) = FILES
             .iter()
             .rfind(|it| is_inquiry && Path::new(it).exists())
@@ -65,10 +67,12 @@ pub(crate) fn adopt_packaged_settings(
         }
     };
     let is_check = words[0].starts_with("kvorum-check");
+    let is_json = words.iter().any(|it| it.ends_with("json"));
+    let say = |line: &str| say(line, is_json);
     let is_root = rustix::process::geteuid().is_root();
     // The service's user may be unable to read the files, and would then miss the lines that systemd drops.
     if is_root && environment_file::find_ineffective(&lines).0.is_empty() && is_program_of_unit() {
-        return Some(run_as_service(is_check));
+        return Some(run_as_service(is_check, is_json));
     }
     let mut settings = BTreeMap::from([(DATA_DIR.0.into(), DATA_DIR.1.into())]);
     settings.extend(environment_file::variables(&lines));
@@ -121,13 +125,21 @@ fn is_program_of_unit() -> bool {
     unit.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains(&own))
 }
 
-fn run_as_service(is_check: bool) -> ExitCode {
-    say("Running with the settings, user and sandbox of kvorum.service.");
+fn run_as_service(is_check: bool, is_json: bool) -> ExitCode {
+    say(
+        "Running with the settings, user and sandbox of kvorum.service.",
+        is_json,
+    );
+    let (check, plan) = if is_json {
+        ("json", "plan-json")
+    } else {
+        ("true", "plan")
+    };
     let call = match is_check {
-        true => format!("--kvorum-check Environment={ADOPTED}=1"),
+        true => format!("--kvorum-check={check} Environment={ADOPTED}=1"),
         // A token of an earlier recovery would conflict with the flag.
         false => {
-            "--kvorum-recover=plan 'UnsetEnvironment=ETCD_KVORUM_RECOVER KVORUM_SERVICE'".to_owned()
+            format!("--kvorum-recover={plan} 'UnsetEnvironment=ETCD_KVORUM_RECOVER KVORUM_SERVICE'")
         }
     };
     let function = include_str!("../../../deploy/linux/as-service.sh");
@@ -139,9 +151,12 @@ fn run_as_service(is_check: bool) -> ExitCode {
     ExitCode::from(STATUS_FAILED)
 }
 
-/// A reader that has closed the output does not change the result.
-fn say(line: &str) {
-    let _ = writeln!(io::stdout(), "{line}");
+/// JSON has standard output to itself. A reader that has closed the output does not change the result.
+fn say(line: &str, is_json: bool) {
+    let _ = match is_json {
+        true => writeln!(io::stderr(), "{line}"),
+        false => writeln!(io::stdout(), "{line}"),
+    };
 }
 
 /// Reads the files that exist. The error names the one that cannot be read.

@@ -40,8 +40,12 @@ pub(crate) fn check_if_requested(
 ) -> Option<ExitCode> {
     let exit = match config::check_if_requested(arguments, variables)? {
         Ok(checked) => {
+            let is_json = checked.is_json;
             let report = check_member(checked);
-            let mut exit = EarlyExit::success(report.to_string());
+            let mut exit = EarlyExit::success(match is_json {
+                true => format!("{}\n", report.to_json()),
+                false => report.to_string(),
+            });
             if report.has_problems() {
                 exit.status = STATUS_FAILED;
             }
@@ -54,6 +58,7 @@ pub(crate) fn check_if_requested(
 
 fn check_member(checked: CheckedConfig) -> Report {
     let mut report = Report {
+        unknown_variables: checked.unknown_variables(),
         warnings: checked.warnings,
         ..Report::default()
     };
@@ -104,6 +109,9 @@ fn check_member(checked: CheckedConfig) -> Report {
         report.settings.extend(preview.setting_problems);
         report.data = Some(preview.data_problems);
         report.steps = preview.steps;
+        report.refusal = preview.refusal;
+        report.restored_revision = preview.restored_revision;
+        report.do_settings_contradict_data = preview.do_settings_contradict_data;
     }
     report
 }
@@ -245,6 +253,7 @@ fn check_backup(settings: &BackupSettings, report: &mut Report) {
     report.warnings.extend(settings.warnings().iter().map(warn));
     if let Err(error) = settings.check_access() {
         let text = format!("--kvorum-backup-url cannot be used: {error}");
+        report.backup_problem = Some(report.settings.len());
         report.add(text, "correct that, or the member runs without a backup");
     }
 }

@@ -4,26 +4,46 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use kvorum_config::{Config, EarlyExit, STATUS_FAILED};
-use kvorum_embed::binary::PeerTlsAndDialer;
+use kvorum_embed::binary::{PeerTlsAndDialer, name_of_failure, name_of_obstacle};
 use kvorum_logging::format_error_chain;
 use kvorum_runtime::bootstrap::{self, RecoveryReport};
 use kvorum_runtime::disk::data_directory::{DataDirectory, IfLocked};
+use serde_json::{Value, json};
 
 /// Succeeds if the plan has a token.
 pub(crate) fn print_plan(config: &Config) -> ExitCode {
-    match make_plan(config) {
-        Ok(report) => {
-            let mut exit = EarlyExit::success(report.text);
-            if !report.has_token {
-                exit.status = STATUS_FAILED;
-            }
-            ExitCode::from(exit.write_output())
-        }
+    let plan = make_plan(config);
+    let mut exit = EarlyExit::success(match &plan {
+        _ if config.plans_recovery_as_json() => format!("{}\n", to_json(&plan)),
+        Ok(report) => report.text.clone(),
         Err(error) => {
-            eprintln!("Error: {}", format_error_chain(&*error));
-            ExitCode::from(STATUS_FAILED)
+            eprintln!("Error: {}", format_error_chain(&**error));
+            return ExitCode::from(STATUS_FAILED);
         }
+    });
+    if !plan.is_ok_and(|it| it.token.is_ok()) {
+        exit.status = STATUS_FAILED;
     }
+    ExitCode::from(exit.write_output())
+}
+
+/// `docs/formats/check.md` describes the fields.
+fn to_json(plan: &anyhow::Result<RecoveryReport>) -> Value {
+    let report = plan.as_ref().ok();
+    let (refusal, text) = match plan {
+        Ok(it) => (
+            it.token.as_ref().err().map(name_of_obstacle),
+            it.assessment.clone(),
+        ),
+        Err(error) => (Some(name_of_failure(error)), format_error_chain(&**error)),
+    };
+    json!({
+        "format": "kvorum-recovery-plan 1",
+        "token": report.and_then(|it| it.token.as_ref().ok()).map(ToString::to_string),
+        "revision": report.map(|it| it.revision),
+        "refusal": refusal,
+        "text": text,
+    })
 }
 
 fn make_plan(config: &Config) -> anyhow::Result<RecoveryReport> {

@@ -24,7 +24,7 @@ use rustix::fs::{Access, access};
 use tracing::{info, warn};
 
 use super::settings::RestoreRequest;
-use super::source::Source;
+use super::source::{RestoredState, Source};
 use crate::backup::predecessors::PredecessorsFile;
 
 pub(super) struct ContinuousBackup<'a> {
@@ -153,7 +153,7 @@ impl Source for ContinuousBackup<'_> {
         Ok(chains)
     }
 
-    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
+    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<RestoredState> {
         let scratch =
             tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
         let (restored, _, warning) = self.replay(&self.files.vfs, scratch.path(), founders)?;
@@ -169,11 +169,11 @@ impl Source for ContinuousBackup<'_> {
             (Target::Latest, _) => ", or a newer state if the named chain has one by then",
             _ => "",
         };
-        let state = format!("{}, with {keys} keys{later}", restored.position);
-        Ok((
-            state,
-            warning.into_iter().chain(restored.failures).collect(),
-        ))
+        Ok(RestoredState {
+            revision: Some(restored.position.revision),
+            description: format!("{}, with {keys} keys{later}", restored.position),
+            doubts: warning.into_iter().chain(restored.failures).collect(),
+        })
     }
 
     fn newest_revision(&self) -> anyhow::Result<i64> {

@@ -15,7 +15,7 @@ use kvorum_storage::vfs::{FILE_MODE, OpenMode, OsFile, OsVfs, Vfs as _, VfsFile 
 use rustix::fs::{Access, access};
 use tracing::warn;
 
-use super::source::Source;
+use super::source::{RestoredState, Source};
 
 const RECEIPT_TEXT: &str = "kvorum-receipt 1\nKvorum has restored a member from a snapshot in this folder.\n\
     This file keeps a forgotten --kvorum-restore from doing that again.\n";
@@ -115,7 +115,7 @@ impl Source for SnapshotFile {
         Ok(vec![verify_snapshot(&OsVfs::default(), &self.path)?])
     }
 
-    fn describe(&self, _: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
+    fn describe(&self, _: &[ClusterMember]) -> anyhow::Result<RestoredState> {
         let (vfs, path) = (OsVfs::default(), &self.path);
         let snapshot = open_snapshot(&vfs, path)?;
         let read = kvorum_snapshot::read_keys(&snapshot);
@@ -129,7 +129,11 @@ impl Source for SnapshotFile {
         let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
         let keys = keys.len();
         let state = format!("revision {revision}, from a file written at {time}, with {keys} keys");
-        Ok((state, Vec::new()))
+        Ok(RestoredState {
+            revision: Some(revision),
+            description: state,
+            doubts: Vec::new(),
+        })
     }
 
     fn fetch(&self, _: &[ClusterMember]) -> anyhow::Result<()> {

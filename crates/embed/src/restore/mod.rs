@@ -29,7 +29,7 @@ use tracing::{info, warn};
 use crate::backup::predecessors::note_restore;
 use file::verify_and_read;
 pub(crate) use settings::{RestoreRequest, find_unused_restore_flags};
-use source::Source;
+use source::{RestoredState, Source};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const FAILED: &str = "cannot restore from --kvorum-restore";
@@ -39,8 +39,7 @@ pub(crate) enum RestoreEffect {
     Ignored,
     /// The others have restored without this member.
     SetsDataAside,
-    /// With a description and the doubts about the result, for the operator.
-    Restores(String, Vec<String>),
+    Restores(RestoredState),
 }
 
 /// A restore that this member has not finished.
@@ -111,14 +110,18 @@ impl<'a> Restore<'a> {
             }
         }
         if founders == 0 {
-            let text = "the other members found it, and this one joins them";
-            return Ok(RestoreEffect::Restores(text.to_owned(), Vec::new()));
+            return Ok(RestoreEffect::Restores(RestoredState {
+                revision: None,
+                description: "the other members found it, and this one joins them".to_owned(),
+                doubts: Vec::new(),
+            }));
         }
-        let (state, doubts) = self
+        let mut state = self
             .source
             .describe(&self.restorer.settings().founders)
             .context(FAILED)?;
-        let mut text = format!("{state}, in a cluster of {founders}");
+        let text = &mut state.description;
+        let _ = write!(text, ", in a cluster of {founders}");
         for url in self.restorer.unlisted_urls() {
             let effect = match &answers[url] {
                 Err(silence) if !silence.is_listening => "does not answer, so it is left out",
@@ -126,7 +129,7 @@ impl<'a> Restore<'a> {
             };
             let _ = write!(text, "; {url} is not in --initial-cluster, and {effect}");
         }
-        Ok(RestoreEffect::Restores(text, doubts))
+        Ok(RestoreEffect::Restores(state))
     }
 
     fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {

@@ -5,6 +5,15 @@ use std::path::Path;
 use kvorum_member::cluster::ClusterMember;
 use kvorum_member::restore::RestoreId;
 
+/// The state that a restore would give.
+pub(crate) struct RestoredState {
+    /// Its last revision, or `None` for a member that only joins.
+    pub(crate) revision: Option<i64>,
+    pub(crate) description: String,
+    /// Reasons why it may not be the state that the operator wants.
+    pub(crate) doubts: Vec<String>,
+}
+
 pub(super) trait Source {
     /// Whether it changes for as long as the old cluster runs.
     fn is_live(&self) -> bool;
@@ -12,8 +21,8 @@ pub(super) trait Source {
     /// Names of the content, which outlast a rename. Fails if the source is unusable.
     fn list_contents(&self) -> anyhow::Result<Vec<String>>;
 
-    /// Reads all that a restore would, and says which state that gives, and the doubts about it. Leaves the data directory alone.
-    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)>;
+    /// Reads all that a restore would, and says which state that gives. Leaves the data directory alone.
+    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<RestoredState>;
 
     /// Makes the snapshot available.
     fn fetch(&self, founders: &[ClusterMember]) -> anyhow::Result<()>;

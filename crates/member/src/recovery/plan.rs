@@ -349,8 +349,10 @@ impl RecoveryPlan<'_> {
 }
 
 impl fmt::Display for RecoveryPlan<'_> {
+    /// The alternate form, `{:#}`, leaves out the steps that a tool takes in the operator's place.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write_members(f)?;
+        let is_for_tool = f.alternate();
         let token = match self.token() {
             Ok(token) => token,
             Err(obstacle) => return writeln!(f, "Do not recover here: {obstacle}."),
@@ -390,6 +392,9 @@ impl fmt::Display for RecoveryPlan<'_> {
         name("At risk: the log on", labels(unknown), doubt)?;
         let warning = ", or disable the service there.\nMembers that are only cut off go on as a second cluster.";
         name("Power off", labels(silent()), warning)?;
+        if is_for_tool {
+            return Ok(());
+        }
         name("Stop", labels(self.running()), " and move the data aside.")?;
         writeln!(f, "Then start this member with --kvorum-recover={token}")
     }

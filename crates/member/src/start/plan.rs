@@ -345,7 +345,7 @@ impl<'a> Planner<'a> {
         disabled.or(on_disk).or(self.answers.no_repair.clone())
     }
 
-    fn conflict(&self, member: &MemberData) -> Option<SettingsConflict> {
+    pub(super) fn conflict(&self, member: &MemberData) -> Option<SettingsConflict> {
         SettingsConflict::find(
             self.settings.member.clone(),
             member.history.owner,

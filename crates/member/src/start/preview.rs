@@ -4,7 +4,7 @@ use kvorum_storage::vfs::Vfs;
 
 use super::facts::Contents;
 use super::peers::Question;
-use super::plan::{Launch, Preparation, Step};
+use super::plan::{Launch, Planner, Preparation, Step};
 use super::steps::Start;
 use crate::admission::{DataOrigin, RESTORE_RECORD};
 use crate::restore::AGAIN;
@@ -50,6 +50,13 @@ impl<V: Vfs> Start<V> {
             },
         };
         text.to_owned()
+    }
+
+    /// Whether the settings describe another member or cluster than the data does.
+    pub fn do_settings_contradict_data(&self) -> bool {
+        let planner = Planner::new(&self.disk, &self.settings, &self.answers);
+        let known = planner.zip(self.member());
+        known.is_some_and(|(planner, member)| planner.conflict(member).is_some())
     }
 
     /// Changes the facts as `preparation` would, and no file. Returns false if its result cannot be foreseen.

@@ -9,7 +9,9 @@ use futures_util::future::join_all;
 use kvorum_config::Config;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::has_etcd_database;
-use kvorum_member::recovery::{PeerAnswer, Purpose, RecoveryError, RecoveryObstacle, Survivor};
+use kvorum_member::recovery::{
+    PeerAnswer, Purpose, RecoveryError, RecoveryObstacle, RecoveryToken, Survivor,
+};
 use kvorum_member::start::{Refusal, Start};
 use kvorum_proto::ids::MemberId;
 use kvorum_storage::checkpoint::CheckpointDir;
@@ -30,8 +32,12 @@ const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct RecoveryReport {
     /// The plan, for the operator.
     pub text: String,
-    /// Whether the plan ends with a token.
-    pub has_token: bool,
+    /// The same without the steps of a recovery by hand.
+    pub assessment: String,
+    /// The token that confirms the plan, or why there is none.
+    pub token: Result<RecoveryToken, RecoveryObstacle>,
+    /// The last revision that is kept.
+    pub revision: i64,
     /// Why [`recover`] would refuse, given the same answers of the peers.
     pub obstacle: Option<RecoveryObstacle>,
 }
@@ -72,7 +78,9 @@ pub async fn plan_recovery(
     let plan = survivor.plan(&answers);
     Ok(RecoveryReport {
         text: plan.to_string(),
-        has_token: plan.token().is_ok(),
+        assessment: format!("{plan:#}"),
+        token: plan.token(),
+        revision: plan.revision,
         obstacle: plan.check_ready().err(),
     })
 }

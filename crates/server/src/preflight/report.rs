@@ -1,9 +1,11 @@
-//! The text that `--kvorum-check` prints.
+//! The text or JSON that `--kvorum-check` prints. `docs/formats/check.md` describes the JSON.
 
 use std::fmt;
 
 use kvorum_config::Problem;
+use kvorum_embed::binary::PreviewedStep;
 use kvorum_logging::LogLine;
+use serde_json::{Value, json};
 
 /// The fields that say what a warning about the settings refers to.
 const WARNING_FIELDS: [&str; 11] = [
@@ -24,11 +26,18 @@ const WARNING_FIELDS: [&str; 11] = [
 pub(super) struct Report {
     pub(super) warnings: Vec<LogLine>,
     /// What the next start does, if there is no problem.
-    pub(super) steps: Vec<String>,
+    pub(super) steps: Vec<PreviewedStep>,
     pub(super) settings: Vec<Problem>,
     /// `None` if they could not be checked, and likewise the data.
     pub(super) certificates: Option<Vec<Problem>>,
     pub(super) data: Option<Vec<Problem>>,
+    /// The position in `settings` of the problem that the backup is out of reach. The member starts all the same.
+    pub(super) backup_problem: Option<usize>,
+    pub(super) unknown_variables: Vec<String>,
+    /// This and the following fields are those of [`kvorum_embed::binary::StartPreview`].
+    pub(super) refusal: Option<&'static str>,
+    pub(super) restored_revision: Option<i64>,
+    pub(super) do_settings_contradict_data: bool,
 }
 
 impl Report {
@@ -47,6 +56,36 @@ impl Report {
 
     pub(super) fn has_problems(&self) -> bool {
         self.problem_count() > 0
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        // The settings come first, so a position among them is also one among all problems.
+        let problems = self
+            .areas()
+            .into_iter()
+            .flat_map(|(area, found)| found.into_iter().flatten().map(move |it| (area, it)));
+        let problems = problems.enumerate().map(|(at, (area, it))| {
+            let area = if self.backup_problem == Some(at) {
+                "backup"
+            } else {
+                area
+            };
+            json!({"area": area, "description": it.description, "remedy": it.remedy})
+        });
+        let steps = self
+            .steps
+            .iter()
+            .map(|it| json!({"name": it.name, "text": it.text}));
+        json!({
+            "format": "kvorum-check 1",
+            "problems": Value::from_iter(problems),
+            "warnings": Value::from_iter(self.warnings.iter().map(warning_text)),
+            "steps": Value::from_iter(steps),
+            "refusal": self.refusal,
+            "restored_revision": self.restored_revision,
+            "settings_contradict_data": self.do_settings_contradict_data,
+            "unknown_variables": self.unknown_variables,
+        })
     }
 
     fn problem_count(&self) -> usize {
@@ -74,7 +113,7 @@ impl fmt::Display for Report {
             }
         }
         for step in self.steps.iter().filter(|_| !self.has_problems()) {
-            writeln!(f, "next start: the member {}", on_one_line(step))?;
+            writeln!(f, "next start: the member {}", on_one_line(&step.text))?;
         }
         match self.problem_count() {
             0 => writeln!(f, "no problems found"),

@@ -4,6 +4,7 @@ mod agreement;
 mod certificates;
 mod check;
 mod directories;
+mod json;
 mod kubeadm;
 mod old_flags;
 mod report;
