@@ -16,6 +16,7 @@ pub(crate) enum EtcdutlAction {
     Completion,
     Defrag,
     Deploy,
+    DeployHost,
     Hashkv,
     Help,
     Init,
@@ -65,6 +66,14 @@ pub(crate) static TOOL: ToolSpec<EtcdutlAction> = ToolSpec {
                 ..CommandSpec::NONE
             },
             DEPLOY,
+            CommandSpec {
+                usage: "deploy-host",
+                short: "Takes the steps that `etcdutl deploy` sends to this host",
+                is_hidden: true,
+                is_extension: true,
+                action: Some(EtcdutlAction::DeployHost),
+                ..CommandSpec::NONE
+            },
             CommandSpec {
                 usage: "hashkv <filename>",
                 short: "Prints the KV history hash of a given file",
@@ -212,8 +221,8 @@ const DEPLOY: CommandSpec<EtcdutlAction> = CommandSpec {
     short: "Installs a cluster's certificates and settings on its hosts",
     long: "\
 Brings the hosts of the named members, or of all, in line with the directory
-that `etcdutl init` wrote, and can be repeated. Each host needs the package, and
-SSH as root or as a user who needs no password for sudo.
+that `etcdutl init` wrote, and can be repeated. Each host needs the package of
+this release, and SSH as root or as a user who needs no password for sudo.
 
 It first checks the new settings on every host. Then it installs them, enables
 and starts the service, and restarts changed members one at a time while the
@@ -225,12 +234,15 @@ others keep the quorum. It waits 5m for each, unless --timeout is given.",
     flags: &[
         FlagSpec::switch("cancel", "give up a restore or replacement that waits"),
         CHAIN,
+        FlagSpec::text("confirm", "", "like --yes, for the preview with this token")
+            .placeholder(" token"),
         FlagSpec::bytes("dir", "kvorum-tls", "directory to read").placeholder(" path"),
         FlagSpec::bytes("identity", "", "file of age private keys").placeholder(" path"),
         FlagSpec::switch("recover", "continue from the named member alone"),
         FlagSpec::switch("replace", "let the named members rejoin without their data"),
         FlagSpec::switch("restart", "restart unchanged members too"),
         FlagSpec::bytes("restore", "", "restore this snapshot file or backup URL"),
+        FlagSpec::switch("roll-back", "let an old copy of the directory undo changes"),
         FlagSpec::new(
             "set",
             FlagType::RepeatedBytes,
@@ -241,7 +253,7 @@ others keep the quorum. It waits 5m for each, unless --timeout is given.",
         FlagSpec::text("ssh", "ssh -l root", "command that reaches a host"),
         TO_REVISION,
         TO_TIME,
-        FlagSpec::switch("yes", "carry out --restore or --recover, not only show it"),
+        FlagSpec::switch("yes", "carry out --restore or --recover as previewed"),
     ],
     is_extension: true,
     action: Some(EtcdutlAction::Deploy),

@@ -71,6 +71,7 @@ pub(crate) fn dispatch_command(
             defrag::run_defrag(&line.path_flag("data-dir"), line)
         }
         EtcdutlAction::Deploy => deploy::run_deploy(line),
+        EtcdutlAction::DeployHost => deploy::run_deploy_host(line),
         EtcdutlAction::Hashkv => {
             hash::run_hashkv(input::bytes_to_path(single_argument(line, resolved)?), line)
         }

@@ -49,6 +49,7 @@ mod full_tier {
         fn backup_page_works(): "backup", Shell::new;
         fn continuous_backup_page_works(): "continuous-backup", shell_with_age;
         fn deploy_brings_hosts_to_their_wanted_state(): "deploy", Shell::new, EXIT;
+        fn deploy_acts_only_on_proof_and_on_what_was_shown(): "deploy-guards", Shell::new, EXIT;
         fn doctor_page_works(): "doctor", Shell::new;
         fn enable_tls_page_works(): "enable-tls", Shell::new, PLAINTEXT_URL, BAD_HANDSHAKE, OTHER_SETTINGS;
         fn follower_cannot_forward_a_promotion_so_the_tool_asks_the_leader(): "promote", Shell::new;

@@ -1,31 +1,19 @@
-//! One SSH session with a member's host, in which `deploy/linux/deploy.sh` runs the steps that it is sent.
+//! One SSH session with a member's host, in which its `etcdutl` takes the steps that it is sent.
 
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout};
 
 use kvorum_cli::{CommandError, input, print_text};
 use kvorum_proto::progress::Progress;
 
+use super::login::{self, IS_ROOT, LOGGED_IN, SSH_FAILURE};
+use super::protocol::{Answer, FileName, MARK, Reply, Step};
 use crate::files::io_error;
 use crate::run::init::hosts::Member;
-use crate::settings_file::shell_word;
 
-const SCRIPT: &str = concat!(
-    concat!("release=", env!("CARGO_PKG_VERSION"), "\n"),
-    include_str!("../../../../../deploy/linux/as-service.sh"),
-    include_str!("../../../../../deploy/linux/deploy.sh"),
-    "\0"
-);
-/// Everything else goes through stdin, because other users can see a command line and sudo logs it.
-const BOOTSTRAP: &str = r#"sh -c '[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@"' sh bash -c 'read -rd "" script; eval "$script"'"#;
-/// Begins the line that ends a step.
-const ANSWER: &str = "kvorum-answer:";
-/// The exit code of `ssh` for its own errors.
-const SSH_FAILURE: i32 = 255;
 /// A file is sent in parts of this size, so that a slow link shows progress too.
 const PART_BYTES: u64 = 256 << 10;
 
@@ -36,95 +24,116 @@ pub(super) struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    /// Returns `None` if SSH does not get through, which has then said why.
+    /// Returns `None` if SSH fails before the login, and has then said why.
     pub(super) fn connect(member: &'a Member, ssh: &str) -> Result<Option<Self>, CommandError> {
-        let command =
-            format!("exec {ssh} -T -o ConnectTimeout=10 -o ServerAliveInterval=15 \"$@\"");
-        let address = member.host().to_string().replace(['[', ']'], "");
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &command, "ssh", &address, BOOTSTRAP]);
-        let spawned = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut ssh = spawned.map_err(|error| io_error("run", "sh".as_ref(), &error))?;
+        let mut ssh = login::spawn(member, ssh)
+            .map_err(|error| io_error("run", "/bin/sh".as_ref(), &error))?;
         let output = BufReader::new(ssh.stdout.take().expect("it is piped"));
-        let mut host = Self {
-            member,
-            ssh,
-            output,
-        };
-        host.write(SCRIPT.as_bytes());
-        Ok(host.answer().ok().map(|_| host))
+        let (mut host, name) = (
+            Self {
+                member,
+                ssh,
+                output,
+            },
+            &member.name,
+        );
+        let milestones = [LOGGED_IN, IS_ROOT]
+            .iter()
+            .take_while(|it| host.read_line().as_deref() == Some(**it))
+            .count();
+        // The tool greets with one reply.
+        if milestones == 2 && host.read_line().is_some() {
+            return Ok(Some(host));
+        }
+        Err(CommandError::error(
+            match (milestones, host.has_ssh_failed()) {
+                (0, true) => return Ok(None),
+                (_, true) => return Err(host.lost_connection()),
+                (0, false) => format!(
+                    "cannot log in to {name} and run /bin/sh there, so nothing was changed\nSee --ssh."
+                ),
+                (1, false) => format!(
+                    "cannot log in to {name} as root, so nothing was changed\nIts host is up, but sudo refuses, or wants a password. See --ssh."
+                ),
+                (_, false) => format!(
+                    "{name} has no etcdutl that works with this one, so nothing was changed\n\
+                 Install the package `kvorum` on {}, in the same release as on this machine. That restarts nothing.",
+                    member.host()
+                ),
+            },
+        ))
     }
 
-    /// Calls a function of the script, and returns its answer.
-    pub(super) fn run(&mut self, step: &[impl AsRef<OsStr>]) -> Result<String, CommandError> {
+    pub(super) fn run(&mut self, step: &Step) -> Result<Answer, CommandError> {
         self.begin(step);
         self.answer()
     }
 
-    /// Runs a step on all `hosts` at once. If it fails on one, the others still finish it and are heard.
-    pub(super) fn run_on_all(hosts: &mut [Self], step: &str) -> Result<Vec<String>, CommandError> {
-        hosts.iter_mut().for_each(|it| it.begin(&[step]));
-        Vec::from_iter(hosts.iter_mut().map(Self::answer))
-            .into_iter()
-            .collect()
-    }
-
-    /// Takes out the hosts that answer the `question` with yes.
-    pub(super) fn take_where(
-        hosts: &mut Vec<Self>,
-        question: &str,
-    ) -> Result<Vec<Self>, CommandError> {
-        let mut answers = Self::run_on_all(hosts, question)?.into_iter();
-        Ok(hosts
-            .extract_if(.., |_| answers.next().is_some_and(|it| it == "yes"))
-            .collect())
-    }
-
-    /// Installs the files, and waits until the members run with them.
-    pub(super) fn start_all(hosts: &mut [Self]) -> Result<(), CommandError> {
-        Self::run_on_all(hosts, "apply")?;
-        Self::run_on_all(hosts, "wait_until_ready").map(drop)
-    }
-
-    fn begin(&mut self, step: &[impl AsRef<OsStr>]) {
-        // The empty quotes keep an empty word from vanishing.
-        let words = Vec::from_iter(step.iter().map(shell_word)).join(&b" ''"[..]);
-        self.write(words.chain(&b"\0"[..]));
+    pub(super) fn begin(&mut self, step: &Step) {
+        let text = serde_json::to_string(step).expect("steps are plain data");
+        self.write((text + "\n").as_bytes());
     }
 
     /// Prints what the host says until its step has ended.
-    fn answer(&mut self) -> Result<String, CommandError> {
-        let name = &self.member.name;
-        for line in (&mut self.output).split(b'\n').map_while(Result::ok) {
-            let line = input::display_bytes(&line).replace(char::is_control, " ");
-            match line.strip_prefix(ANSWER) {
-                Some(answer) => return Ok(answer.to_owned()),
-                None => print_text(&format!("{name}: {line}\n")),
+    pub(super) fn answer(&mut self) -> Result<Answer, CommandError> {
+        while let Some(line) = self.read_line() {
+            match serde_json::from_str(&line) {
+                Ok(Reply::Say(text)) => self.print(&text),
+                Ok(Reply::Done(answer)) => return Ok(answer),
+                Ok(Reply::Failed(reason)) => {
+                    self.print(&reason);
+                    return Err(self.stopped(""));
+                }
+                Err(error) => {
+                    return Err(
+                        self.stopped(&format!(", because its reply cannot be read: {error}"))
+                    );
+                }
             }
         }
-        // The script says why it fails, but SSH may end without a word.
-        let cause = match self.ssh.wait().map(|it| it.code()) {
-            Ok(Some(SSH_FAILURE)) => ", because the connection to its host was lost",
-            _ => "",
-        };
-        Err(CommandError::error(format!("stopped at {name}{cause}")))
+        Err(if self.has_ssh_failed() {
+            self.lost_connection()
+        } else {
+            self.stopped("")
+        })
     }
 
-    /// `name` begins with `files/` for the member's directory, or with `once/` for one start.
-    pub(super) fn send_text(&mut self, name: &str, text: &[u8]) -> Result<(), CommandError> {
-        self.begin(&["receive", name, &text.len().to_string(), "now"]);
+    /// Prints each line of `text` behind the member's name.
+    pub(super) fn print(&self, text: &str) {
+        for line in text.lines() {
+            print_text(&format!(
+                "{}: {}\n",
+                self.member.name,
+                line.replace(char::is_control, " ")
+            ));
+        }
+    }
+
+    pub(super) fn stopped(&self, cause: &str) -> CommandError {
+        CommandError::error(format!("stopped at {}{cause}", self.member.name))
+    }
+
+    pub(super) fn send_text(&mut self, file: FileName, text: &[u8]) -> Result<(), CommandError> {
+        self.begin(&Step::Receive {
+            file,
+            bytes: text.len() as u64,
+            modified: None,
+        });
         self.write(text);
         self.answer().map(drop)
     }
 
-    /// Keeps the file's time, by which the check describes a snapshot.
-    pub(super) fn send_file(&mut self, name: &str, path: &Path) -> Result<(), CommandError> {
+    pub(super) fn send_file(&mut self, file: FileName, path: &Path) -> Result<(), CommandError> {
         let opened = File::open(path).and_then(|it| Ok((it.metadata()?, it)));
-        let (about, file) = opened.map_err(|error| io_error("open", path, &error))?;
-        let (bytes, time) = (about.len(), format!("@{}", about.mtime()));
-        self.begin(&["receive", name, &bytes.to_string(), &time]);
+        let (about, source) = opened.map_err(|error| io_error("open", path, &error))?;
+        let bytes = about.len();
+        self.begin(&Step::Receive {
+            file,
+            bytes,
+            modified: Some(about.mtime()),
+        });
         let mut progress = Progress::bytes("Copying to a host", bytes);
-        while let part @ 1.. = self.write((&file).take(PART_BYTES.min(bytes - progress.done))) {
+        while let part @ 1.. = self.write((&source).take(PART_BYTES.min(bytes - progress.done))) {
             progress.add(part as usize);
         }
         if progress.done != bytes {
@@ -135,16 +144,47 @@ impl<'a> Host<'a> {
         self.answer().map(drop)
     }
 
+    /// Returns what follows the next mark, and skips what the login scripts print, with or without a line break.
+    fn read_line(&mut self) -> Option<String> {
+        let mut lines = (&mut self.output).split(b'\n').map_while(Result::ok);
+        lines.find_map(|it| {
+            Some(
+                input::display_bytes(&it)
+                    .split_once(MARK)?
+                    .1
+                    .trim_end()
+                    .to_owned(),
+            )
+        })
+    }
+
     /// Returns the number of bytes written. If the session has ended, the next answer fails with the host's own words.
     fn write(&mut self, mut content: impl Read) -> u64 {
         let copied = self.ssh.stdin.as_mut().map(|it| io::copy(&mut content, it));
         copied.and_then(Result::ok).unwrap_or(0)
     }
+
+    /// Ends the session.
+    fn has_ssh_failed(&mut self) -> bool {
+        self.ssh
+            .wait()
+            .is_ok_and(|it| it.code() == Some(SSH_FAILURE))
+    }
+
+    fn lost_connection(&self) -> CommandError {
+        self.stopped(", because the connection to its host was lost")
+    }
 }
 
 impl Drop for Host<'_> {
-    /// Closes the script's input, and waits until it has cleaned up and released its lock.
+    /// Closes the host's input, and waits until it has cleaned up and released its lock.
     fn drop(&mut self) {
+        self.ssh.stdin = None;
+        while let Some(line) = self.read_line() {
+            if let Ok(Reply::Say(text)) = serde_json::from_str(&line) {
+                self.print(&text);
+            }
+        }
         let _ = self.ssh.wait();
     }
 }

@@ -3,40 +3,14 @@
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 
-use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kvorum_cli::CommandError;
 use kvorum_proto::comment;
 
-use super::host::Host;
-use crate::settings_file::{self, Settings};
+use crate::settings_file::Settings;
 
 const JOIN: &str = "ETCD_KVORUM_JOIN";
 
-/// Tells the script on `host` what `wanted` would change there, and which edits it would overwrite.
-pub(super) fn describe_installed(
-    host: &mut Host<'_>,
-    wanted: &Settings,
-) -> Result<(), CommandError> {
-    let mut read = |which| -> Result<Settings, CommandError> {
-        let text = BASE64_STANDARD.decode(host.run(&["show_settings", which])?);
-        let name = &host.member.name;
-        let text =
-            text.map_err(|_| CommandError::error(format!("cannot read the settings of {name}")))?;
-        Ok(settings_file::in_effect(&text))
-    };
-    let (current, deployed) = (read("current")?, read("deployed")?);
-    let urls = wanted.get("ETCD_ADVERTISE_CLIENT_URLS").cloned();
-    let step: [OsString; 4] = [
-        "note_settings".into(),
-        changed_names(&current, wanted).join(" ").into(),
-        edited_names(&current, &deployed, wanted).join(" ").into(),
-        urls.unwrap_or_default(),
-    ];
-    host.run(&step).map(drop)
-}
-
 /// The variables for which the member has to restart.
-fn changed_names<'a>(current: &'a Settings, wanted: &'a Settings) -> Vec<&'a str> {
+pub(super) fn changed_names<'a>(current: &'a Settings, wanted: &'a Settings) -> Vec<&'a str> {
     let names = BTreeSet::from_iter(current.keys().chain(wanted.keys()).map(String::as_str));
     // The lists of members count only while a member has no data.
     let counts = |name: &&str| !["ETCD_INITIAL_CLUSTER", JOIN].contains(name);
@@ -45,7 +19,11 @@ fn changed_names<'a>(current: &'a Settings, wanted: &'a Settings) -> Vec<&'a str
 }
 
 /// The variables that someone has set on the host since the last deploy, to a value that is not the wanted one.
-fn edited_names<'a>(current: &'a Settings, deployed: &Settings, wanted: &Settings) -> Vec<&'a str> {
+pub(super) fn edited_names<'a>(
+    current: &'a Settings,
+    deployed: &Settings,
+    wanted: &Settings,
+) -> Vec<&'a str> {
     let is_edited = |(name, value): &(&String, &OsString)| {
         let has =
             |settings: &Settings, value: &OsStr| settings.get(*name).is_some_and(|it| it == value);

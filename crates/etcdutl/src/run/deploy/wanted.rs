@@ -1,32 +1,36 @@
 //! The state that a cluster's directory describes, with the changes of `--set`.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use kvorum_cli::failure::refuse;
-use kvorum_cli::{CommandError, ParsedArgs, print_text};
+use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
 use kvorum_proto::comment;
 
 use super::host::Host;
-use super::installed::describe_installed;
+use super::protocol::{FileName, SERVICE_LINES, Setup};
 use crate::files::file_error;
 use crate::run::init::environment::is_identity;
 use crate::run::init::hosts::Member;
-use crate::run::init::instructions::{CLUSTER, MEMBER_SETTINGS};
+use crate::run::init::instructions::{CLIENT_SETTINGS, CLUSTER, MEMBER_SETTINGS};
 use crate::run::init::list_directory;
 use crate::run::init::output_files::{FileKind, OutputFiles};
 use crate::settings_file::{self, Settings, is_for_one_use};
 
-const SERVICE_LINES: &str = "service.conf";
+/// Exists in the directory once the cluster has run.
+const FOUNDED: &str = "founded";
+/// In a member's folder, this file has the generation of its last deploy; see [`super::ledger`].
+const GENERATION: &str = ".generation";
 
 pub(super) struct WantedState {
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// By the member's name.
-    settings: BTreeMap<String, Settings>,
-    /// Exists once the cluster has run. Hosts that have all lost their data cannot know that.
-    pub(super) founded_marker: PathBuf,
-    /// The variables of `--set`, with blanks between them.
-    pub(super) set_names: String,
+    pub(super) settings: BTreeMap<String, Settings>,
+    /// The other files for each member, by their names.
+    files: BTreeMap<String, BTreeMap<String, PathBuf>>,
+    /// The variables of `--set`.
+    pub(super) set_names: BTreeSet<String>,
     /// The files that `--set` changes. They are written only once the hosts have accepted them.
     pub(super) edits: OutputFiles,
 }
@@ -57,7 +61,14 @@ impl WantedState {
         }
         // A setting of the cluster leaves the members' files, so that it stands once.
         let removals = Settings::from_iter(changes.keys().map(|it| (it.clone(), "".into())));
-        let mut settings = BTreeMap::new();
+        let (mut settings, mut files) = (BTreeMap::new(), BTreeMap::new());
+        for name in list_directory(&directory)?
+            .iter()
+            .filter(|it| is_like_settings(it))
+        {
+            warn_of_skipping(&directory.join(name), "it is not in the folder `cluster`");
+        }
+        let shared_files = list_files(&directory.join(CLUSTER))?;
         for Member { name: member, .. } in selected {
             let folder = directory.join("members").join(member);
             let mut own = read(
@@ -81,43 +92,132 @@ impl WantedState {
                 }
             }
             settings.insert(member.clone(), own);
+            let own_files = list_files(&folder)?.into_iter();
+            files.insert(
+                member.clone(),
+                own_files.chain(shared_files.clone()).collect(),
+            );
         }
         Ok(Self {
-            founded_marker: directory.join("founded"),
             directory,
             settings,
-            set_names: Vec::from_iter(changes.into_keys()).join(" "),
+            files,
+            set_names: changes.into_keys().collect(),
             edits,
+        })
+    }
+
+    /// Takes the place of a member's files, and the variables for its `etcdctl`, from its `etcdctl.env`.
+    pub(super) fn setup(&self, member: &str, wait_seconds: u64) -> Result<Setup, CommandError> {
+        let path = self.member_folder(member).join(CLIENT_SETTINGS);
+        let text = settings_file::read(self.files[member].get(CLIENT_SETTINGS).unwrap_or(&path))?;
+        // The file is for a shell, and has nothing but `export` that systemd would not read alike.
+        let text = encoding_rs::UTF_8.decode(&text).0;
+        let lines = text
+            .lines()
+            .flat_map(|it| [it.trim_start().trim_start_matches("export"), "\n"]);
+        let client = settings_file::in_effect(String::from_iter(lines).as_bytes()).into_iter();
+        let client = BTreeMap::from_iter(
+            client.map(|(name, value)| (name, value.to_string_lossy().into_owned())),
+        );
+        let directory = client
+            .get("ETCDCTL_CERT")
+            .and_then(|it| it.rsplit_once('/'));
+        let Some((directory, _)) = directory.filter(|it| it.0.starts_with('/')) else {
+            return Err(file_error(
+                &path,
+                &"expected an ETCDCTL_CERT with the path of the certificate on the host",
+            ));
+        };
+        Ok(Setup {
+            name: member.to_owned(),
+            directory: directory.to_owned(),
+            client,
+            wait_seconds,
         })
     }
 
     /// Copies a member's files to its host, which does not install them yet.
     pub(super) fn send(&self, host: &mut Host<'_>) -> Result<(), CommandError> {
         let member = &host.member.name;
-        for folder in [
-            self.directory.join("members").join(member),
-            self.directory.join(CLUSTER),
-        ] {
-            for name in list_directory(&folder)? {
-                // Editors leave copies beside the settings.
-                let (path, target) = (folder.join(&name), format!("files/{name}"));
-                if !path.is_file() || name.starts_with('.') || name.contains(MEMBER_SETTINGS) {
-                    continue;
-                }
-                if name == SERVICE_LINES {
-                    // These lines go behind a heading, where systemd would not skip a byte order mark.
-                    let bytes = settings_file::read(&path)?;
-                    host.send_text(&target, encoding_rs::UTF_8.decode(&bytes).0.as_bytes())?;
-                } else {
-                    host.send_file(&target, &path)?;
-                }
+        for (name, path) in &self.files[member] {
+            let target = FileName::Installed(name.clone());
+            if name == SERVICE_LINES {
+                // These lines go behind a heading, where systemd would not skip a byte order mark.
+                let bytes = settings_file::read(path)?;
+                host.send_text(target, encoding_rs::UTF_8.decode(&bytes).0.as_bytes())?;
+            } else {
+                host.send_file(target, path)?;
             }
         }
         let header = b"# Written by `etcdutl deploy`. Make changes where you run that.\n";
         let text = [header, &settings_file::format(&self.settings[member])[..]].concat();
-        host.send_text("files/kvorum.env", &text)?;
-        describe_installed(host, &self.settings[member])
+        host.send_text(FileName::Installed(MEMBER_SETTINGS.to_owned()), &text)
     }
+
+    pub(super) fn generation(&self, member: &str) -> u64 {
+        let text = fs::read_to_string(self.member_folder(member).join(GENERATION));
+        text.ok().and_then(|it| it.trim().parse().ok()).unwrap_or(0)
+    }
+
+    /// A read-only directory is no failure. It stays an old copy, which may still deploy new values.
+    pub(super) fn save_generation(&self, member: &str, generation: u64) {
+        let mut file = OutputFiles::default();
+        file.add(
+            self.member_folder(member).join(GENERATION),
+            FileKind::Public,
+            format!("{generation}\n"),
+        );
+        let _ = file.write();
+    }
+
+    pub(super) fn was_founded(&self) -> bool {
+        self.directory.join(FOUNDED).exists()
+    }
+
+    /// The hosts are done by now, so a read-only directory is no failure.
+    pub(super) fn mark_founded(&self) {
+        let _ = fs::write(self.directory.join(FOUNDED), "");
+    }
+
+    fn member_folder(&self, member: &str) -> PathBuf {
+        self.directory.join("members").join(member)
+    }
+}
+
+/// Lists the files in `folder` that go to the hosts as they are, and names all that is left out.
+fn list_files(folder: &Path) -> Result<BTreeMap<String, PathBuf>, CommandError> {
+    let mut files = BTreeMap::new();
+    for name in BTreeSet::from_iter(list_directory(folder)?) {
+        let path = folder.join(&name);
+        if name == MEMBER_SETTINGS || name == GENERATION {
+            continue;
+        } else if name != SERVICE_LINES && is_like_settings(&name) {
+            warn_of_skipping(
+                &path,
+                "settings count only in a file named exactly kvorum.env or service.conf",
+            );
+        } else if name.starts_with('.') {
+            warn_of_skipping(&path, "it is hidden");
+        } else if !path.is_file() {
+            warn_of_skipping(&path, "it is not a regular file");
+        } else {
+            files.insert(name, path);
+        }
+    }
+    Ok(files)
+}
+
+/// Editors leave copies beside the settings, and Notepad adds `.txt`.
+fn is_like_settings(name: &str) -> bool {
+    [MEMBER_SETTINGS, SERVICE_LINES]
+        .iter()
+        .any(|it| name.to_lowercase().contains(it))
+}
+
+fn warn_of_skipping(path: &Path, reason: &str) {
+    let path = input::display_path(path).replace(char::is_control, " ");
+    print_text(&format!("warning: skipping {path}, because {reason}\n"));
 }
 
 fn parse_changes(line: &ParsedArgs) -> Result<Settings, CommandError> {

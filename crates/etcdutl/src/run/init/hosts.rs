@@ -24,7 +24,7 @@ pub(crate) struct Member {
     pub(crate) name: String,
     host: Host,
     pub(crate) client_port: u16,
-    pub(super) peer_port: u16,
+    pub(crate) peer_port: u16,
     /// `None` until one is chosen, and for a member that has none.
     metrics_port: Option<u16>,
     pub(crate) is_replica: bool,

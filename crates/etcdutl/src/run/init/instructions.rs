@@ -11,7 +11,7 @@ use crate::settings_file::shell_word;
 /// Has the settings and files that all members get.
 pub(crate) const CLUSTER: &str = "cluster";
 pub(crate) const MEMBER_SETTINGS: &str = "kvorum.env";
-pub(super) const CLIENT_SETTINGS: &str = "etcdctl.env";
+pub(crate) const CLIENT_SETTINGS: &str = "etcdctl.env";
 
 /// Each member comes with its directory. Without `installed`, the members run where their files are.
 pub(super) fn start(

@@ -1,0 +1,103 @@
+//! What a host remembers of earlier deploys, so that an old copy of the directory, or a repeated command, undoes nothing.
+//!
+//! Each deploy that changes a host raises a number, its *generation*, both there and in the member's folder of the
+//! directory. A lower one in the directory shows a copy that has missed a deploy. That alone does no harm, as in a fresh
+//! checkout. And a value that the host has had before is an ordinary revert if the directory is current. Only both together
+//! show that an old copy is about to take a change back.
+
+use serde::{Deserialize, Serialize};
+
+/// A host forgets the oldest of its replaced values beyond this number.
+const REPLACED_VALUES_MAX: usize = 2_000;
+
+/// `docs/formats/deploy.md` describes the file.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    format: Format,
+    pub(super) generation: u64,
+    /// The fingerprints of the values and files that deploys have replaced, oldest first.
+    replaced: Vec<String>,
+    /// The last restore that a deploy has started here.
+    restore: Option<StartedRestore>,
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+enum Format {
+    #[default]
+    #[serde(rename = "kvorum-deployed 1")]
+    First,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct StartedRestore {
+    /// The fingerprint of its source and options.
+    request: String,
+    /// The member's last restore before it.
+    after: Option<String>,
+}
+
+impl Ledger {
+    /// Whether a directory of this `generation` would take a change back by installing `value`.
+    pub(super) fn is_roll_back(&self, generation: u64, value: &String) -> bool {
+        generation < self.generation && self.replaced.contains(value)
+    }
+
+    /// Notes a deploy from a directory of this `generation`, which replaces the `old` values.
+    pub(super) fn note_changes(&mut self, generation: u64, old: Vec<String>) {
+        if !old.is_empty() {
+            self.generation = self.generation.max(generation) + 1;
+            self.replaced.retain(|it| !old.contains(it));
+            self.replaced.extend(old);
+            self.replaced
+                .drain(..self.replaced.len().saturating_sub(REPLACED_VALUES_MAX));
+        }
+    }
+
+    pub(super) fn note_restore(&mut self, request: &str, last_restore: Option<&str>) {
+        self.restore = Some(StartedRestore {
+            request: request.to_owned(),
+            after: last_restore.map(str::to_owned),
+        });
+    }
+
+    /// Whether the member's data comes from this `request`. It does not if that restore was canceled or undone, or if
+    /// the data has been lost since.
+    pub(super) fn has_restored(&self, request: &str, last_restore: Option<&str>) -> bool {
+        let started = self.restore.as_ref().filter(|it| it.request == request);
+        started.is_some_and(|it| last_restore.is_some() && last_restore != it.after.as_deref())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Ledger;
+
+    const FORMAT_1: &str = r#"{"format":"kvorum-deployed 1","generation":3,"replaced":["a"],"restore":{"request":"r","after":"7"}}"#;
+
+    #[test]
+    fn first_format_is_written_and_read() {
+        let mut ledger = Ledger::default();
+        ledger.note_changes(2, vec!["a".to_owned()]);
+        ledger.note_changes(9, Vec::new());
+        ledger.note_restore("r", Some("7"));
+        assert_eq!(serde_json::to_string(&ledger).unwrap(), FORMAT_1);
+        assert_eq!(serde_json::from_str::<Ledger>(FORMAT_1).unwrap(), ledger);
+    }
+
+    #[test]
+    fn restore_counts_only_while_the_member_has_its_data() {
+        let ledger: Ledger = serde_json::from_str(FORMAT_1).unwrap();
+        for (request, last_restore, has_restored) in [
+            ("r", Some("8"), true),
+            ("r", Some("7"), false),
+            ("r", None, false),
+            ("other", Some("8"), false),
+        ] {
+            assert_eq!(
+                ledger.has_restored(request, last_restore),
+                has_restored,
+                "{request} {last_restore:?}"
+            );
+        }
+    }
+}
