@@ -129,7 +129,8 @@ pub fn mount_point_of(path: &Path) -> PathBuf {
 }
 
 /// Follows the links in the part of `path` that exists, even one whose target is missing with its volume.
-fn resolve(path: &Path) -> PathBuf {
+#[must_use]
+pub fn resolve(path: &Path) -> PathBuf {
     match (path.canonicalize(), path.parent().zip(path.file_name())) {
         (Ok(real), _) => real,
         // A loop of links gives another error.
