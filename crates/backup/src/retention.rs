@@ -12,7 +12,7 @@ use std::time::Duration;
 use kvorum_member::history::HistoryId;
 use kvorum_proto::ids::LogIndex;
 
-use crate::catalog::{Catalog, Chain};
+use crate::catalog::{Catalog, Chain, describe_mismatch};
 use crate::forks::{can_follow, contradicts_itself, overlaps};
 use crate::marker::Marker;
 use crate::name::{ChainId, Position, Run, WallTime};
@@ -232,6 +232,8 @@ impl Retention {
             let is_left = id.member == survey.own.member || ended_by.is_some();
             if has_diverged || is_other_log || (!is_own && survey.is_foreign(id, chain)) {
                 verdict.kept.insert(id);
+            } else if describe_mismatch(catalog, id, i64::MAX).is_some() {
+                // Its newer states may be wrong, so they cannot replace the last one that has matched the voters.
             } else if !is_own && ended_by.is_some() && at.may_delete {
                 verdict.cleanups.push(delete_whole(id, chain));
             } else if is_own || (at.is_failing && is_left) {

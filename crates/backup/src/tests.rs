@@ -336,6 +336,35 @@ fn live_chain_of_a_restored_peer_expires_as_usual() {
     assert_eq!(kept(&backup), [old, unnamed].into());
 }
 
+#[test]
+fn chain_of_a_trial_does_not_expire_after_a_mismatch() {
+    let own = chain(1);
+    let mut backup = Backup::default().with(own, "a", &[10, 20], &[(11, 20), (21, 30)]);
+    let mut retention = Retention {
+        keep: Duration::from_hours(1),
+        history: None,
+        absorbed: [].into(),
+        milestones: Vec::new(),
+        own_runs: [(own, 0)].into(),
+        contradicted: None,
+    };
+    retention.note_base(at(20), Duration::ZERO);
+    let standpoint = Standpoint {
+        now: at(10_000).time,
+        run: Run::default(),
+        started_at: LogIndex(10),
+        committed: LogIndex(30),
+        is_failing: false,
+        may_delete: true,
+    };
+    let survey = retention.survey(own, LogIndex(0), Duration::from_hours(2));
+    let cleanups = |backup: &Backup| retention.judge(&survey, &backup.0, &standpoint).cleanups;
+    assert_eq!(cleanups(&backup).len(), 1);
+    let markers = &mut backup.0.get_mut(&own).unwrap().markers;
+    markers.insert(Marker::Mismatch(15));
+    assert_eq!(cleanups(&backup), []);
+}
+
 /// A short and a long chain of each of three histories. They end at the revisions 20, 30, and so on.
 fn three_histories() -> (Backup, [ChainId; 6]) {
     let chains = [1, 2, 3, 4, 5, 6].map(|number: u64| {
