@@ -130,9 +130,30 @@ fn v2_writes_trigger_automatic_compaction_before_quota_is_reached() {
         &["--enable-v2", "--quota-backend-bytes=1000000"],
     )
     .unwrap();
-    for _ in 0..20 {
+    for _ in 0..28 {
         let request = format!("PUT /v2/keys/a value={}", "v".repeat(10_000));
         assert!(V2Client::new(server.port()).send(&request).status < 300);
     }
     assert!(server.wait_for_log_line("automatically compacted the v3 key history", TIMEOUT));
+}
+
+/// The v3 keys use more than half of the quota, but the v2 history is too small to matter.
+#[test]
+fn v2_writes_leave_the_v3_history_alone_until_their_own_fills_the_store() {
+    let flags = ["--enable-v2", "--quota-backend-bytes=1000000"];
+    let Some(cluster) = kvorum_e2e::cluster::TestCluster::start(&[ServerUnderTest::Kvorum], &flags)
+    else {
+        return;
+    };
+    let put_v2 = |bytes| {
+        let request = format!("PUT /v2/keys/a value={}", "v".repeat(bytes));
+        assert!(V2Client::new(cluster.client_port(0)).send(&request).status < 300);
+    };
+    (0..6).for_each(|_| cluster.put("key", &"x".repeat(100_000)));
+    (0..2).for_each(|_| put_v2(1));
+    // The member compacts within a second if it does at all.
+    let compacted = "automatically compacted the v3 key history";
+    assert!(!cluster.wait_for_log_line(0, compacted, std::time::Duration::from_secs(2)));
+    (0..12).for_each(|_| put_v2(10_000));
+    assert!(cluster.wait_for_log_line(0, compacted, TIMEOUT));
 }
