@@ -31,6 +31,7 @@ mod server;
 mod serving;
 mod start;
 mod upkeep;
+mod write_limits;
 
 pub use builder::Builder;
 pub use error::Error;

@@ -4,8 +4,8 @@
 use kvorum_config::{Config, Problem};
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_member::repair::RepairError;
-use kvorum_member::start::{Data, Launch, Preparation, Question, Refusal, Start, Step};
-use kvorum_runtime::bootstrap::{self, MemberStartError, ask_peers, check_version_compatibility};
+use kvorum_member::start::{Data, Preparation, Question, Refusal, Start, Step, StoreSize};
+use kvorum_runtime::bootstrap::{self, MemberStartError, ask_neighbours, ask_peers};
 use kvorum_runtime::disk::data_directory::{self, DirectoryError, unlocked_files};
 use kvorum_runtime::disk::defects::unix_seconds;
 use kvorum_storage::vfs::OsVfs;
@@ -13,6 +13,7 @@ use kvorum_storage::vfs::OsVfs;
 use crate::backup::find_earlier_chain;
 use crate::restore::{Restore, RestoreEffect, RestoreRequest, find_unused_restore_flags};
 use crate::security::dialer_for_check;
+use crate::write_limits::{self, find_used_up_limits};
 
 /// Damage is reported only if this many readings find the same. A running server changes its files during a reading,
 /// which looks like damage in a different place each time.
@@ -30,6 +31,8 @@ pub struct StartPreview {
     /// Those that lie in the data directory.
     pub data_problems: Vec<Problem>,
     lacks_access: bool,
+    /// The size of the store that a restore would bring.
+    restored: Option<StoreSize>,
 }
 
 /// Finds out what a start would do now. Without `asks_peers`, it stops where it would need their answers.
@@ -61,6 +64,7 @@ impl StartPreview {
             let warn = |step| LogLine::warn(format!("before it fails, the member {step}"));
             self.warnings.extend(steps.map(warn));
         }
+        self.check_write_limits(config, &start);
         for (message, reason) in start.warnings() {
             let warning = LogLine::warn(message).field("reason", reason);
             self.warnings.push(warning);
@@ -89,6 +93,10 @@ impl StartPreview {
                 // Discovery would register the member.
                 Step::AskPeers(Question::Founders) if config.discovery.is_enabled() => break text,
                 Step::AskPeers(_) if !asks_peers => break text,
+                Step::AskNeighbours(arrival) => {
+                    let neighbours = runtime.block_on(ask_neighbours(config, dialer, &arrival));
+                    start.answers.neighbours = Some(neighbours);
+                }
                 Step::AskPeers(question) => {
                     let answers = runtime.block_on(ask_peers(config, dialer, question))?;
                     start.answers.peers = Some(answers);
@@ -104,7 +112,11 @@ impl StartPreview {
                     let request = request.expect("the settings ask for it");
                     let restore = Restore::new(request, start, runtime)?;
                     let preparation = match restore.preview(runtime, dialer)? {
-                        RestoreEffect::Restores(details, doubts) => {
+                        RestoreEffect::Restores(details, doubts, stored_bytes) => {
+                            self.restored = Some(StoreSize {
+                                stored_bytes,
+                                ..StoreSize::default()
+                            });
                             self.warnings.extend(doubts.into_iter().map(LogLine::warn));
                             break format!("{text}: {details}");
                         }
@@ -128,8 +140,12 @@ impl StartPreview {
                     let text = format!("refuses to recover, which voids the token: {obstacle}");
                     self.steps.push(text);
                 }
-                Step::Launch(Launch::Join(new)) => {
-                    runtime.block_on(check_version_compatibility(config, dialer, &new))?;
+                Step::Apply { .. } if asks_peers => {
+                    runtime.block_on(bootstrap::preview_application(
+                        config,
+                        dialer,
+                        &start.settings,
+                    ))?;
                     break text;
                 }
                 Step::Refuse(refusal) => return Err(refusal.into()),
@@ -138,6 +154,23 @@ impl StartPreview {
         };
         self.steps.push(last);
         Ok(())
+    }
+
+    fn check_write_limits(&mut self, config: &Config, start: &Start<OsVfs>) {
+        let own = start.disk.contents.as_ref().and_then(|it| it.store);
+        let store = self.restored.or(own).unwrap_or_default();
+        let problems = find_used_up_limits(config, store);
+        let listed = (start.member()).and_then(|it| it.membership.member(it.history.owner.node));
+        let stays_learner =
+            config.kvorum_serve_as_learner && listed.is_some_and(|it| it.is_learner);
+        // These settings stop no write that works now, and must not hold up the rollout of another change.
+        if store.has_alarm || stays_learner {
+            let warn =
+                |it: Problem| LogLine::warn(write_limits::MESSAGE).field("reason", it.description);
+            self.warnings.extend(problems.into_iter().map(warn));
+        } else {
+            self.setting_problems.extend(problems);
+        }
     }
 
     /// Reads the data, and reports all lasting problems but the first, which the planner returns. Returns false if it

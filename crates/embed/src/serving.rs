@@ -273,7 +273,8 @@ async fn serve(
         publish::show_catch_up(&member, catching_up).await?;
         admission.confirm_membership();
         // The member has caught up by now, so the first measurement is current.
-        kvorum_runtime::enforce_quota_file(&member, config)?;
+        kvorum_runtime::enforce_quota_file(&member, config).await?;
+        crate::write_limits::log_used_up_limits(config, &member);
         server.start_serving_grpc_and_v2();
         owner.stages.send_replace(Stage::Ready);
         admission.finish(&member).await;

@@ -4,7 +4,7 @@ use kvorum_member::history::HistoryFiles;
 use kvorum_member::start::{Launch, Step};
 use kvorum_runtime::admission::{self, Admission};
 use kvorum_runtime::bootstrap::{
-    self, BootstrappedMember, StartContext, ask_peers, check_version_compatibility,
+    self, BootstrappedMember, StartContext, ask_neighbours, ask_peers,
 };
 use kvorum_runtime::cluster::corruption::begin_trial;
 use kvorum_storage::vfs::OsVfs;
@@ -34,6 +34,10 @@ pub(crate) fn bootstrap_member(
         match step {
             Step::ReadData => bootstrap::read_data(config, &mut start)?,
             Step::AskPeers(question) => bootstrap::consult_peers(&mut start, context, question)?,
+            Step::AskNeighbours(arrival) => {
+                let neighbours = context.wait_for(ask_neighbours(config, dialer, &arrival))?;
+                start.answers.neighbours = Some(neighbours);
+            }
             Step::AskBackup(founder) => {
                 let chain = find_earlier_chain(config, &founder);
                 let question = start.on_backup_listed(&founder, chain);
@@ -55,7 +59,6 @@ pub(crate) fn bootstrap_member(
                 break admission::apply(&mut start, context, reason, is_empty)?;
             }
             Step::Launch(Launch::Join(new)) => {
-                context.wait_for(check_version_compatibility(config, dialer, &new))??;
                 info!(cluster_id = %new.owner.cluster, members = new.members.len(), "joining a running cluster");
                 break Launch::Join(new);
             }

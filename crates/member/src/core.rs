@@ -600,9 +600,13 @@ impl Core {
     }
 
     /// Makes this member a learner on [trial](crate::trial), instead of a read replica. Call it before the first input.
-    pub fn begin_trial(&mut self, learners_max: usize) {
-        self.consensus.act_as_ordinary_learner();
-        self.apply.trial_learners_max = Some(learners_max);
+    pub fn begin_trial(&mut self) {
+        self.consensus.begin_trial();
+    }
+
+    /// Sets the `--max-learners` that apply holds etcd's additions to. Call it before the first input.
+    pub fn set_learners_max(&mut self, learners_max: usize) {
+        self.apply.learner_limit.learners_max = Some(learners_max);
     }
 
     /// The learners that this member knows to be read replicas.

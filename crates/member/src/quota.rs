@@ -28,12 +28,12 @@ pub const PUT_OVERHEAD_BYTES: u64 = 256;
 pub const LEASE_GRANT_BYTES: u64 = 64;
 
 /// A bound on the logical bytes a member stores.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Quota {
-    /// No storage quota.
-    Unlimited,
     /// Requests that add data are rejected at this size.
     Bytes(u64),
+    /// No storage quota.
+    Unlimited,
 }
 
 impl Quota {
@@ -44,6 +44,11 @@ impl Quota {
             Ok(bytes) => Self::Bytes(bytes),
             Err(_) => Self::Unlimited,
         }
+    }
+
+    /// Whether a store of this size has no room for the smallest put.
+    pub fn is_used_up_by(self, stored_bytes: u64) -> bool {
+        check(stored_bytes, self, PUT_OVERHEAD_BYTES + 1).is_err()
     }
 
     /// The quota as reported in status responses; -1 if unlimited.

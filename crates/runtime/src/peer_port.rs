@@ -25,7 +25,9 @@ use tracing::warn;
 use super::member::MemberHandle;
 use crate::cluster::reconfigure;
 use crate::peer::raft_requests::{self, with_cluster_id_header};
-use crate::peer::{self, PeerLinks, digests, hashes, history, rpc, shortage_notices};
+use crate::peer::{
+    self, PeerLinks, digests, hashes, history, prefix_limits, rpc, shortage_notices,
+};
 use kvorum_config::Config;
 use kvorum_member::restore::{RestoreRecord, RestoreReport};
 use kvorum_transport::http_responses;
@@ -56,6 +58,7 @@ pub const ROUTES: &[&str] = &[
     "/kvorum/snapshot",
     "/kvorum/state",
     "/kvorum/position",
+    "/kvorum/prefix-limits",
     "/kvorum/restore",
     "/kvorum/digest",
     "/kvorum/entry/*",
@@ -89,6 +92,7 @@ pub struct PeerPortHandler {
     guard: PeerPortGuard,
     joins: Arc<JoinHandler>,
     restores: Arc<RestoreRecord>,
+    has_quota_file: bool,
     /// Handles the HTTP paths shared with the client port.
     common: Arc<dyn PageHandler>,
 }
@@ -107,6 +111,7 @@ impl PeerPortHandler {
             guard: PeerPortGuard::new(config),
             joins: Arc::new(JoinHandler::new(config)),
             restores: Arc::new(restores),
+            has_quota_file: !config.kvorum_quota_file.is_empty(),
             common,
         }
     }
@@ -149,7 +154,22 @@ impl PeerPortHandler {
                 };
                 peer::restore::respond(&request, &report)
             }
-            "/version" => self.common.handle(request).await,
+            "/version" => {
+                let mut response = self.common.handle(request).await;
+                let store =
+                    peer::store_use::header(member.keys_view().quota_bytes(), member.quota());
+                response.headers.push(store);
+                response
+            }
+            // Any caller may learn that, so that it stops asking.
+            prefix_limits::PATH if !self.has_quota_file => return Err(http_responses::not_found()),
+            prefix_limits::PATH => {
+                http_responses::require_method(&request, "GET")?;
+                guard.check_caller(member, &request).await?;
+                let limits = member.prefix_limits();
+                let starting = || http_responses::error(503, "this member is starting");
+                protobuf_response(&limits.ok_or_else(starting)?)
+            }
             shortage_notices::PATH => {
                 shortage_notices::handle_notice(links, &request, body).await?
             }

@@ -1,6 +1,6 @@
 //! Finds out whether a file can be restored.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
@@ -159,8 +159,8 @@ pub fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendIm
     Ok(newest)
 }
 
-/// The keys that exist at a snapshot's newest revision.
-type Keys = BTreeSet<Box<[u8]>>;
+/// The keys that exist at a snapshot's newest revision, each with the size of its record in bytes.
+type Keys = BTreeMap<Box<[u8]>, u32>;
 
 /// The revision of the last change, or 0 without one, and the keys that exist then.
 ///
@@ -168,14 +168,14 @@ type Keys = BTreeSet<Box<[u8]>>;
 /// The database is damaged.
 pub fn read_keys<S: ReadAt>(file: &BoltReader<S>) -> Result<(i64, Keys), BackendImportError> {
     // Each key is a copy. A slice of its record would keep the value in memory.
-    let (mut revision, mut keys) = (0, BTreeSet::new());
+    let (mut revision, mut keys) = (0, BTreeMap::new());
     let mut changes = KeyBucketReader::new(file, "Reading the keys")?;
     while let Some(change) = changes.next()? {
         revision = change.revision.main;
         if change.is_tombstone {
             keys.remove(&change.pair.key[..]);
         } else {
-            keys.insert(change.pair.key[..].into());
+            keys.insert(change.pair.key[..].into(), change.stored.len() as u32);
         }
     }
     Ok((revision, keys))

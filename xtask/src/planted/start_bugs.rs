@@ -29,6 +29,42 @@ pub(super) const BUGS: &[Bug] = &[
         change: ("!it.finished.is_empty()", "!BUG && !it.finished.is_empty()"),
     },
     Bug {
+        name: "a member joins beside etcd 3.4",
+        file: "member/src/start/neighbours.rs",
+        drill: Some("mistakes"),
+        change: (
+            "it.server < PEER_VERSION_MIN",
+            "!BUG && it.server < PEER_VERSION_MIN",
+        ),
+    },
+    Bug {
+        name: "a trial joins as a voter",
+        file: "member/src/start/neighbours.rs",
+        drill: Some("mistakes"),
+        change: (
+            "has_etcd && !has_kvorum_voter",
+            "has_etcd && !has_kvorum_voter && !BUG",
+        ),
+    },
+    Bug {
+        name: "a member joins with a quota below the store",
+        file: "member/src/start/neighbours.rs",
+        drill: Some("mistakes"),
+        change: (
+            "if quota.is_used_up_by(store.stored_bytes)",
+            "if !BUG && quota.is_used_up_by(store.stored_bytes)",
+        ),
+    },
+    Bug {
+        name: "a member joins without asking its neighbours",
+        file: "member/src/start/neighbours.rs",
+        drill: Some("mistakes"),
+        change: (
+            "_ if arrival.others.is_empty() =>",
+            "_ if BUG || arrival.others.is_empty() =>",
+        ),
+    },
+    Bug {
         name: "a start restores again once the deadline is removed",
         file: "member/src/restore/record.rs",
         drill: Some("mistakes"),

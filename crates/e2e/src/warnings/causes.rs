@@ -96,6 +96,7 @@ pub(super) const BY_COMMAND: &[(&str, &[Cause])] = &[
     ("kvorum-test-", &[MEMORY_LIMIT]),
     ("maintenance/alarm", &[ALARM]),
     ("maintenance/downgrade", &[DOWNGRADE]),
+    ("max-txn-ops", &[&["a setting stops writes"]]),
     ("member add", &[MEMBERSHIP_CHANGE]),
     ("member promote", &[MEMBERSHIP_CHANGE]),
     ("member remove", &[MEMBERSHIP_CHANGE]),
@@ -224,6 +225,7 @@ pub const OTHER_CLUSTER: Cause = &[
 
 /// A member is added, promoted or removed. Its peers learn that at different times, and its successor may take its URL.
 pub const MEMBERSHIP_CHANGE: Cause = &[
+    "ignored a learner beyond --max-learners",
     "attempted to restore snapshot but it is not in the ConfState",
     "data-dir used by this member must be removed",
     "failed to automatically promote a learner",
@@ -359,6 +361,7 @@ pub const BACKUP: Cause = &[
 
 /// A member has a memory limit, which the test may fill.
 pub const MEMORY_LIMIT: Cause = &[
+    "a setting stops writes",
     "a peer's memory is full",
     "memory is near its limit",
     "refusing client requests until there is enough memory again",
@@ -368,6 +371,8 @@ pub const MEMORY_LIMIT: Cause = &[
 
 /// A store has a quota, which the test may fill.
 pub const QUOTA: Cause = &[
+    "--quota-backend-bytes is smaller than on a peer",
+    "a setting stops writes",
     "cannot clear a NOSPACE alarm",
     "member * has no space left (alarm NOSPACE)",
     "quota exceeds the maximum value",
@@ -434,9 +439,9 @@ const PROXY: Cause = &[
     "the v2 proxy failed to get the member list from a peer",
 ];
 
-/// A read replica waits for a leader or was added as a voter, or a learner on trial sees etcd refuse a second one.
+/// A read replica waits for a leader or was added as a voter, or the voters of a trial were set back.
 const REPLICA: Cause = &[
     "--kvorum-serve-as-learner has no effect",
-    "ignored a learner beyond --max-learners",
+    "ignoring a leader that is behind this member",
     "refusing clients: the leader has not confirmed",
 ];

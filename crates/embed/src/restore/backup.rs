@@ -153,17 +153,19 @@ impl Source for ContinuousBackup<'_> {
         Ok(chains)
     }
 
-    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
+    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>, u64)> {
         let scratch =
             tempfile::tempdir().context("cannot create a temporary directory; set TMPDIR")?;
         let (restored, _, warning) = self.replay(&self.files.vfs, scratch.path(), founders)?;
-        let keys = restored
+        let (keys, stored_bytes) = restored
             .state
             .read_view()
             .keys
             .live_keys(&Interval::all())
             .filter(|(key, _)| !key.to_slice().is_empty())
-            .count();
+            .fold((0, 0), |(keys, bytes), (_, it)| {
+                (keys + 1, bytes + it.quota_bytes())
+            });
         let later = match (self.target, self.config.kvorum_restore_chain.as_str()) {
             (Target::Latest, "") => ", or a newer state if the backup has one by then",
             (Target::Latest, _) => ", or a newer state if the named chain has one by then",
@@ -173,6 +175,7 @@ impl Source for ContinuousBackup<'_> {
         Ok((
             state,
             warning.into_iter().chain(restored.failures).collect(),
+            stored_bytes,
         ))
     }
 

@@ -115,7 +115,7 @@ impl Source for SnapshotFile {
         Ok(vec![verify_snapshot(&OsVfs::default(), &self.path)?])
     }
 
-    fn describe(&self, _: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)> {
+    fn describe(&self, _: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>, u64)> {
         let (vfs, path) = (OsVfs::default(), &self.path);
         let snapshot = open_snapshot(&vfs, path)?;
         let read = kvorum_snapshot::read_keys(&snapshot);
@@ -127,9 +127,12 @@ impl Source for SnapshotFile {
         check_space_for_import(&vfs, directory, path, &snapshot, 0)?;
         let time = DateTime::<Utc>::from(path.metadata()?.modified()?);
         let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
-        let keys = keys.len();
+        let sizes = keys
+            .values()
+            .map(|it| u64::from(*it) + kvorum_mvcc::RECORD_OVERHEAD_BYTES);
+        let (stored_bytes, keys) = (sizes.sum(), keys.len());
         let state = format!("revision {revision}, from a file written at {time}, with {keys} keys");
-        Ok((state, Vec::new()))
+        Ok((state, Vec::new(), stored_bytes))
     }
 
     fn fetch(&self, _: &[ClusterMember]) -> anyhow::Result<()> {

@@ -39,8 +39,8 @@ pub(crate) enum RestoreEffect {
     Ignored,
     /// The others have restored without this member.
     SetsDataAside,
-    /// With a description and the doubts about the result, for the operator.
-    Restores(String, Vec<String>),
+    /// With a description and the doubts about the result, for the operator, and the bytes of the restored keys.
+    Restores(String, Vec<String>, u64),
 }
 
 /// A restore that this member has not finished.
@@ -112,9 +112,9 @@ impl<'a> Restore<'a> {
         }
         if founders == 0 {
             let text = "the other members found it, and this one joins them";
-            return Ok(RestoreEffect::Restores(text.to_owned(), Vec::new()));
+            return Ok(RestoreEffect::Restores(text.to_owned(), Vec::new(), 0));
         }
-        let (state, doubts) = self
+        let (state, doubts, stored_bytes) = self
             .source
             .describe(&self.restorer.settings().founders)
             .context(FAILED)?;
@@ -126,7 +126,7 @@ impl<'a> Restore<'a> {
             };
             let _ = write!(text, "; {url} is not in --initial-cluster, and {effect}");
         }
-        Ok(RestoreEffect::Restores(text, doubts))
+        Ok(RestoreEffect::Restores(text, doubts, stored_bytes))
     }
 
     fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {

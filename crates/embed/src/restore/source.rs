@@ -12,8 +12,9 @@ pub(super) trait Source {
     /// Names of the content, which outlast a rename. Fails if the source is unusable.
     fn list_contents(&self) -> anyhow::Result<Vec<String>>;
 
-    /// Reads all that a restore would, and says which state that gives, and the doubts about it. Leaves the data directory alone.
-    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>)>;
+    /// Reads all that a restore would, and says which state that gives, the doubts about it, and how many bytes its keys
+    /// count against the quota. Leaves the data directory alone.
+    fn describe(&self, founders: &[ClusterMember]) -> anyhow::Result<(String, Vec<String>, u64)>;
 
     /// Makes the snapshot available.
     fn fetch(&self, founders: &[ClusterMember]) -> anyhow::Result<()>;

@@ -63,7 +63,7 @@ pub(super) fn set_member_attributes(
     if !membership.set_attributes(id, attributes.name, attributes.client_urls) {
         // The other members know this member if they accepted its request, so this member's list differs from theirs.
         return Err(NoResponse::fatal(&format_args!(
-            "cannot set the name and client URLs of unknown member {id}; on trial, --max-learners must be that of the voters"
+            "cannot set the name and client URLs of unknown member {id}; --max-learners must be that of the members that run etcd"
         )));
     }
     effects.push(ApplyEffect::MembershipChanged);

@@ -14,6 +14,7 @@ use prost::Message as _;
 use super::compaction::{self, PendingCompactions};
 use super::entry_digest::EntrySubject;
 use super::journal::{Journal, JournalEntry};
+use super::learner_limit::LearnerLimit;
 use super::no_response::NoResponse;
 use super::prefetch::prefetch_keys;
 use super::recorder::EntryRecorder;
@@ -120,8 +121,7 @@ pub struct Apply {
     reads: BTreeMap<LogIndex, Vec<ReadToken>>,
     pub(super) compactions: PendingCompactions,
     pub(crate) journal: Journal,
-    /// The `--max-learners` of a member on trial. It is the only setting that apply knows.
-    pub(crate) trial_learners_max: Option<usize>,
+    pub(crate) learner_limit: LearnerLimit,
     /// Set after a log entry or snapshot could not be applied; further inputs are ignored.
     stopped: bool,
     pub(super) effects: VecDeque<ApplyEffect>,
@@ -146,7 +146,7 @@ impl Apply {
             reads: BTreeMap::new(),
             compactions: PendingCompactions::default(),
             journal: Journal::default(),
-            trial_learners_max: None,
+            learner_limit: LearnerLimit::default(),
             stopped: false,
             effects: VecDeque::new(),
             spare_effects: ReusableVec::default(),
@@ -395,7 +395,7 @@ impl Apply {
             };
             self.state.store.expect_key_at(paths[position]);
             let index = entry.index();
-            self.empty_if_etcd_refuses(&mut entry);
+            self.empty_if_etcd_refuses(&mut entry, effects);
             self.recorder.begin_entry(&entry);
             self.apply_entry(entry, effects)
                 .map_err(|reason| (index, reason))?;

@@ -41,6 +41,7 @@ mod effect;
 mod entry_digest;
 mod journal;
 mod lazy_response;
+mod learner_limit;
 mod lease;
 mod machine;
 mod no_response;

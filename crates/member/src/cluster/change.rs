@@ -48,6 +48,30 @@ impl MembershipChange {
         Self::from_wire(&ConfChange::decode(data).ok()?).ok()
     }
 
+    /// Returns the change in `entry` if it adds a learner in etcd's form, to which apply holds `--max-learners`.
+    pub(crate) fn limited_learner(entry: &Entry) -> Option<ConfChange> {
+        let data = (entry.r#type() == EntryType::EntryConfChange).then(|| entry.data())?;
+        let change = ConfChange::decode(data).ok()?;
+        let context: ConfChangeContext = serde_json::from_slice(change.context()).ok()?;
+        let adds_learner = change.r#type() == ConfChangeType::ConfChangeAddLearnerNode;
+        (adds_learner && context.is_promote.is_none()).then_some(change)
+    }
+
+    /// Whether this change adds a learner.
+    pub fn adds_learner(&self) -> bool {
+        matches!(self, Self::Add(member) if member.is_learner)
+    }
+
+    /// Like [`Self::to_wire`], but encodes the addition of a learner as etcd does. Every member then applies
+    /// `--max-learners` to it, as a member that runs etcd will in any case.
+    pub fn to_wire_beside_etcd(&self, request: u64, membership: &super::Membership) -> ConfChange {
+        let mut wire = self.to_wire(request, membership);
+        if let (Self::Add(member), true) = (self, self.adds_learner()) {
+            wire.context = Some(member.to_json().into());
+        }
+        wire
+    }
+
     /// Decodes a membership change from a log entry.
     ///
     /// # Errors
@@ -71,7 +95,7 @@ impl MembershipChange {
         Ok(match kind {
             ConfChangeType::ConfChangeUpdateNode => Self::Update(member),
             // Raft has no type for a promotion, which is logged as the addition of a voter with this mark.
-            _ if context.is_promote => Self::Promote(id),
+            _ if context.is_promote == Some(true) => Self::Promote(id),
             _ => {
                 member.is_learner = kind == ConfChangeType::ConfChangeAddLearnerNode;
                 Self::Add(member)

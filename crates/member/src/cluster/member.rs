@@ -79,7 +79,7 @@ impl ClusterMember {
     pub fn conf_change_context(&self, is_promote: bool) -> Vec<u8> {
         let context = ConfChangeContext {
             member: self.clone(),
-            is_promote,
+            is_promote: Some(is_promote),
         };
         serde_json::to_vec(&context).expect("a cluster member must serialize to JSON")
     }
@@ -101,8 +101,9 @@ impl ClusterMember {
 pub(super) struct ConfChangeContext {
     #[serde(flatten)]
     pub(super) member: ClusterMember,
+    /// etcd leaves this out of an addition, and every release of Kvorum has written it.
     #[serde(rename = "isPromote", default)]
-    pub(super) is_promote: bool,
+    pub(super) is_promote: Option<bool>,
 }
 
 /// Deserializes JSON `null`, which Go writes for a nil slice, as an empty list.

@@ -27,8 +27,8 @@ pub use replacement::ReplacementInstructions;
 pub use routes::{PeerRoutes, Route, UNLISTED_PEERS_MAX};
 pub use settings_conflict::{ConfiguredMember, SettingsConflict, SettingsRefusal};
 pub use version::{
-    CLUSTER_VERSION, DowngradeStatus, SERVER_VERSION, STORAGE_VERSION, Version, check_downgrade,
-    parse_downgrade_target,
+    CLUSTER_VERSION, DowngradeStatus, PEER_VERSION_MIN, SERVER_VERSION, STORAGE_VERSION, Version,
+    check_downgrade, parse_downgrade_target,
 };
 
 #[cfg(test)]

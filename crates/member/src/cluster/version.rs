@@ -18,6 +18,8 @@ pub const SERVER_VERSION: Version = Version {
 };
 /// The cluster version once all members run this release.
 pub const CLUSTER_VERSION: Version = Version::v3(7);
+/// The oldest release that can be a peer. etcd 3.4 panics on the entries that publish a member or set the cluster version.
+pub const PEER_VERSION_MIN: Version = Version::v3(5);
 /// The storage version once all members run this release.
 pub const STORAGE_VERSION: Version = Version::v3(7);
 

@@ -3,6 +3,7 @@
 mod catch_up;
 mod commit_probes;
 mod committed_changes;
+mod etcd_leader;
 mod history;
 mod inputs;
 mod lost_leader;
@@ -73,6 +74,7 @@ pub struct Consensus {
     state_bytes: u64,
     is_memory_critical: bool,
     has_diverged: bool,
+    etcd_leader: etcd_leader::EtcdLeaderGuard,
     preference: LeaderPreference,
     disk: DiskHealth,
     link: LinkHealth,
@@ -295,6 +297,7 @@ impl Consensus {
             last_successor: None,
             leader_support: LeaderSupport::default(),
             announced_replicas: BTreeSet::new(),
+            etcd_leader: etcd_leader::EtcdLeaderGuard::default(),
             term_with_replicas: None,
             config,
             node,

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod command;
+mod etcd_leader;
 mod held_changes;
 mod member;
 mod outgoing;

@@ -152,6 +152,9 @@ impl Core {
             ApplyEffect::ReadReady(tokens) => return self.route_ready_reads(tokens),
             ApplyEffect::Lease(input) => return self.queues.lease.push_back(input),
             ApplyEffect::ConfChanged { index, change } => {
+                if std::mem::take(&mut self.apply.learner_limit.needs_checkpoint) {
+                    self.checkpoints.request_checkpoint();
+                }
                 let input = ConsensusInput::ConfChanged { index, change };
                 return self.queues.consensus.push_back(input);
             }

@@ -3,22 +3,24 @@
 use std::borrow::Cow;
 use std::path::Path;
 
-use kvorum_proto::etcdserverpb::InternalRaftRequest;
+use kvorum_mvcc::RECORD_OVERHEAD_BYTES;
 use kvorum_proto::etcdserverpb::alarm_request::AlarmAction;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
+use kvorum_proto::etcdserverpb::{AlarmType, InternalRaftRequest};
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::vfs::{Vfs, VfsFile};
 use kvorum_storage::wal::RecoveredRaftState;
 use prost::Message;
 
-use super::database::EtcdDatabase;
+use super::database::{EtcdDatabase, for_each_record};
 use super::v2_data::{self, V2DataPolicy};
 use super::{ConversionError, SNAP, is_used, lineage, membership, space};
 use crate::alarm::Alarms;
 use crate::backend::import::BackendMetadata;
-use crate::cluster::Membership;
+use crate::cluster::{Membership, MembershipChange};
 use crate::legacy_v2::has_v2_store;
+use crate::quota::Quota;
 
 /// A database with corrected metadata, and the committed entries to replay on top of it.
 pub(crate) struct PlannedImport<'a, F> {
@@ -136,6 +138,35 @@ impl<F: VfsFile> PlannedImport<'_, F> {
             membership::apply_conf_change(&mut members, entry);
         }
         members
+    }
+
+    /// Leaves the entries from the first learner on that etcd may have refused. The running member knows the limit. It
+    /// cannot replay the log of a release with a v2 store, in which [`membership::find_rejected_learners`] has decided.
+    pub(super) fn leave_limited_learners_to_the_member(&mut self) {
+        let first =
+            (self.entries.iter()).position(|it| MembershipChange::limited_learner(it).is_some());
+        if let Some(first) = first.filter(|_| !has_v2_store(self.database.imported.cluster.version))
+        {
+            self.entries.to_mut().truncate(first);
+        }
+    }
+
+    /// The bytes of the database that will count against the quota, and whether writes have stopped already. Returns `None`
+    /// if the file is too small to fill the `quota`, or cannot be read.
+    pub(crate) fn measure<V: Vfs<File = F>>(&self, vfs: &V, quota: Quota) -> Option<(u64, bool)> {
+        if !quota.is_used_up_by(2 * self.database.reader.database_bytes()) {
+            return None;
+        }
+        let database = EtcdDatabase::open_at(vfs, self.database.path.clone()).ok()?;
+        let mut bytes = 0;
+        let counted = for_each_record(&database.path, &database.reader, |record| {
+            bytes += record.stored.len() as u64 + RECORD_OVERHEAD_BYTES;
+            Ok(())
+        });
+        let alarms = &database.imported.cluster.alarms;
+        counted
+            .ok()
+            .map(|()| (bytes, alarms.is_raised(AlarmType::Nospace)))
     }
 
     /// Finds the damage that only the import itself would meet.

@@ -95,6 +95,7 @@ pub fn take_over<V: Vfs>(
     if !planned.obstacles.is_empty() {
         return Err(planned.obstacles.remove(0));
     }
+    planned.leave_limited_learners_to_the_member();
     let local = offline_identity(recovered.metadata.node);
     let report = write_staged_checkpoint(vfs, member, planned, local);
     // Report the original error. If cleanup fails, the next start repeats it.

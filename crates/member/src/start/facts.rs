@@ -8,8 +8,10 @@ use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::Vfs;
 use kvorum_storage::wal::{self, WalMetadata};
 
+use super::neighbours::Neighbour;
 use super::peers::PeerAnswers;
 use super::refusal::Refusal;
+use super::store_size::StoreSize;
 use crate::admission::{ARCHIVE_PREFIX, AdmissionRecord, DataOrigin, JoinFlags, RESTORE_RECORD};
 use crate::cluster::{ConfiguredMember, Membership};
 use crate::history::{self, HistoryFiles, HistoryRecord};
@@ -17,6 +19,7 @@ use crate::official::{
     BACKUP_PREFIX, ConversionError, STATE, UNFINISHED_RESTORE, V2DataPolicy, exists,
     list_if_present,
 };
+use crate::quota::Quota;
 use crate::recovery::RecoveryToken;
 use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
 use crate::rescue::ForceNewClusterError;
@@ -39,6 +42,10 @@ pub struct StartSettings {
     pub forces_new_cluster: bool,
     /// `--kvorum-repair`.
     pub repairs: bool,
+    /// `--quota-backend-bytes`.
+    pub quota: Quota,
+    /// `--max-learners`.
+    pub learners_max: usize,
     /// `--kvorum-recover`, until it has been tried.
     pub recovery_token: Option<String>,
     /// `--kvorum-restore`, until it has been carried out or ignored.
@@ -80,6 +87,8 @@ pub struct Contents {
     pub has_etcd_database: bool,
     /// Whether these two have been put beside our state from elsewhere. [`Self::data`] then describes them.
     pub is_swapped: bool,
+    /// Known only after [`Start::examine_data`](super::Start::examine_data).
+    pub store: Option<StoreSize>,
     /// The token that confirms a recovery from this log.
     pub recovery_token: Option<RecoveryToken>,
     /// Why a defective checkpoint must not be repaired.
@@ -124,6 +133,8 @@ pub struct MemberData {
 pub struct Answers {
     /// The result of [`Step::AskPeers`](super::Step::AskPeers).
     pub peers: Option<PeerAnswers>,
+    /// The result of [`Step::AskNeighbours`](super::Step::AskNeighbours).
+    pub neighbours: Option<Vec<Neighbour>>,
     /// The result of [`Step::AskBackup`](super::Step::AskBackup).
     pub backup: Option<BackupAnswer>,
     /// Why [`Step::Repair`](super::Step::Repair) has brought no state.

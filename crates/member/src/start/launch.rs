@@ -124,8 +124,10 @@ impl<V: Vfs> Start<V> {
             }
         };
         peers.retain(|it| it.id() != owner.node);
+        let mut core = core.map_err(|error| Refusal::Log(Arc::new(error)))?;
+        core.set_learners_max(self.settings.learners_max);
         Ok(StartedMember {
-            core: core.map_err(|error| Refusal::Log(Arc::new(error)))?,
+            core,
             history,
             peers,
             executor: wal.executor,

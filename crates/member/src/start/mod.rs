@@ -15,18 +15,22 @@
 
 mod facts;
 mod launch;
+mod neighbours;
 mod peers;
 mod plan;
 mod preview;
 mod read_data;
 mod refusal;
 mod steps;
+mod store_size;
 #[cfg(test)]
 mod tests;
 
 pub use facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
 pub use launch::{CoreParts, StartedMember};
+pub use neighbours::{Arrival, Harm, Neighbour, NeighbourStore};
 pub use peers::{NewMember, PeerAnswers, Question};
 pub use plan::{Launch, Preparation, Step, next_step};
 pub use refusal::Refusal;
 pub use steps::Start;
+pub use store_size::StoreSize;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::facts::{Answers, BackupAnswer, Contents, Data, DiskFacts, MemberData, StartSettings};
+use super::neighbours::{self, Arrival};
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::refusal::Refusal;
 use crate::admission::{AdmissionStage, DataOrigin};
@@ -20,6 +21,8 @@ pub enum Step {
     ReadData,
     /// Ask for member lists, for [`Answers::peers`].
     AskPeers(Question),
+    /// Ask the other members what they run and how full they are, for [`Answers::neighbours`].
+    AskNeighbours(Arrival),
     /// Look in the member's backup for data of the cluster that it would found, and call
     /// [`Start::on_backup_listed`](super::Start::on_backup_listed).
     AskBackup(NewMember),
@@ -81,7 +84,8 @@ pub enum Launch {
 /// Decides on the next step of a start. As in etcd, data overrides the flags that only create a member.
 pub fn next_step(disk: &DiskFacts, settings: &StartSettings, answers: &Answers) -> Step {
     let planner = Planner::new(disk, settings, answers);
-    let data_step = || planner.map_or(Ok(Step::ReadData), |it| it.step());
+    let screened = |it: Planner<'_>| neighbours::screen(it.step()?, it.contents, settings, answers);
+    let data_step = || planner.map_or(Ok(Step::ReadData), screened);
     restore_step(disk, settings).unwrap_or_else(|| data_step().unwrap_or_else(Step::Refuse))
 }
 
@@ -372,6 +376,9 @@ impl<'a> Planner<'a> {
                            --initial-cluster-token and --initial-cluster-state";
             warnings.push((message, format!("{} has ID {}", list.url, list.cluster)));
         }
+        let message = "--quota-backend-bytes is smaller than on a peer, and the smallest stops the writes of all";
+        warnings
+            .extend(neighbours::find_larger_quota(settings, self.answers).map(|it| (message, it)));
         let Data::Member(member) = &self.contents.data else {
             return warnings;
         };

@@ -20,6 +20,7 @@ impl<V: Vfs> Start<V> {
             Step::ReadData => "reads its data",
             Step::AskPeers(Question::Founders) => "has no data, and looks for its cluster",
             Step::AskPeers(_) => "asks the other members whether it may restart",
+            Step::AskNeighbours(_) => "asks the other members what they run",
             Step::AskBackup(_) => "has no data, and looks for its cluster in its backup",
             Step::Restore => "stops serving, sets its data aside, and restores the cluster",
             Step::Repair => "replaces its defective state with that of a peer, and restarts",

@@ -7,6 +7,7 @@ use kvorum_storage::wal::{RecoveredRaftState, WalError};
 
 use super::facts::{Contents, Data, MemberData, StartSettings};
 use super::refusal::Refusal;
+use super::store_size::StoreSize;
 use crate::admission::DataOrigin;
 use crate::checkpoint::{self, LoadedCheckpoint, OpenError, VerifiedCheckpoint};
 use crate::cluster::Membership;
@@ -23,7 +24,8 @@ pub(super) struct DataReader<'a, V: Vfs> {
     files: &'a HistoryFiles<V>,
     settings: &'a StartSettings,
     database: Option<Database<V>>,
-    /// Whether to scan etcd's whole database for damage. Only the check needs this: a takeover fails safely on damage.
+    /// Whether to scan etcd's whole database for damage, and to measure the store. Only the check needs this: a takeover
+    /// fails safely on damage.
     pub(super) scans_database: bool,
     pub(super) preloaded: Option<LoadedCheckpoint>,
     /// The checkpoint that the member will run with, unless it needs a takeover first.
@@ -129,6 +131,14 @@ impl<'a, V: Vfs> DataReader<'a, V> {
             if let Some(mut planned) = planned.map_err(Refusal::takeover)? {
                 let damage = self.scans_database.then(|| planned.scan(vfs).err());
                 planned.obstacles.extend(damage.flatten());
+                if self.scans_database {
+                    let measured = planned.measure(vfs, self.settings.quota);
+                    contents.store = measured.map(|(stored_bytes, has_alarm)| StoreSize {
+                        stored_bytes,
+                        index_bytes: 0,
+                        has_alarm,
+                    });
+                }
                 let membership = planned.membership();
                 let obstacles =
                     Vec::from_iter(planned.obstacles.into_iter().map(Refusal::takeover));
@@ -152,7 +162,12 @@ impl<'a, V: Vfs> DataReader<'a, V> {
         match verified {
             Ok(verified) => {
                 let membership = official::committed_membership(verified.membership(), log);
-                self.checkpoint = Some(verified);
+                if self.scans_database {
+                    let quota = self.settings.quota;
+                    contents.store = Some(StoreSize::after_replay(verified, log.clone(), quota));
+                } else {
+                    self.checkpoint = Some(verified);
+                }
                 Ok(self.member(log, history, membership, false))
             }
             Err(error @ OpenError::WalMismatch { .. }) => Ok(Data::WalLost(error.into())),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kvorum_proto::ids::MemberId;
 
+use super::neighbours::Harm;
 use crate::cluster::{ReplacementInstructions, SettingsRefusal};
 use crate::consensus::RaftRestoreError;
 use crate::official::ConversionError;
@@ -105,6 +106,9 @@ pub enum Refusal {
     /// The settings contradict the data directory in a dangerous way.
     #[error(transparent)]
     Settings(SettingsRefusal),
+    /// The member does not fit to the members that run.
+    #[error(transparent)]
+    Harm(Harm),
     /// An earlier process has given up its ID, for this reason.
     #[error("{0}")]
     AdmissionPending(String),
@@ -202,6 +206,7 @@ impl Refusal {
             self,
             Self::Force(_)
                 | Self::Settings(_)
+                | Self::Harm(_)
                 | Self::MustJoin
                 | Self::DataInBackup(_)
                 | Self::FounderRunsAlone(_)

@@ -12,7 +12,7 @@ use kvorum_member::admission::{
 };
 use kvorum_member::cluster::{ClusterMember, PeerMemberList};
 use kvorum_member::history::HistoryFiles;
-use kvorum_member::start::{Launch, NewMember, Refusal, Start};
+use kvorum_member::start::{Launch, NewMember, Refusal, Start, StartSettings};
 use kvorum_proto::ids::{ClusterId, MemberId};
 use kvorum_storage::vfs::OsVfs;
 use tokio::time::sleep;
@@ -53,7 +53,12 @@ pub fn apply(
     context.answer_peers(Some(Arc::new(ApplicantPort(own.id()))));
     let mut applicant = start.applicant(own, stated_token(config), is_empty)?;
     let files = start.files.clone();
-    let asking = ask_until_added(&mut applicant, urls, (&reason, &files), context);
+    let asking = ask_until_added(
+        &mut applicant,
+        urls,
+        (&reason, &files, &start.settings),
+        context,
+    );
     let Some(record) = context.wait_for(asking)?? else {
         if is_empty {
             warn!("{REJOIN_HINT}");
@@ -81,7 +86,7 @@ pub fn apply(
 async fn ask_until_added(
     applicant: &mut Applicant,
     mut urls: BTreeSet<String>,
-    (reason, files): (&Refusal, &HistoryFiles<OsVfs>),
+    (reason, files, settings): (&Refusal, &HistoryFiles<OsVfs>, &StartSettings),
     &StartContext { config, dialer, .. }: &StartContext<'_>,
 ) -> Result<Option<AdmissionRecord>, MemberStartError> {
     let own = applicant.request().member.clone();
@@ -104,6 +109,8 @@ async fn ask_until_added(
         let answer = match applicant.choose_cluster(&lists, &founders) {
             Ok(chosen) => {
                 if let Some(record) = applicant.adopt(&chosen) {
+                    let new = NewMember::admitted(&record, applicant.request().member.id());
+                    bootstrap::check_applicant(config, dialer, settings, &new).await?;
                     return Ok(Some(record));
                 }
                 ask_chosen_cluster(dialer, &urls, &chosen, applicant).await
@@ -118,7 +125,7 @@ async fn ask_until_added(
             }
             ApplicantAction::Accept(record) => {
                 let new = NewMember::admitted(&record, own.id());
-                bootstrap::check_version_compatibility(config, dialer, &new).await?;
+                bootstrap::check_applicant(config, dialer, settings, &new).await?;
                 let saved = files.save_admission(&record);
                 saved.map_err(|error| Refusal::admission_files(&files.member, error))?;
                 info!(cluster_id = %ClusterId(record.cluster), "the leader is ready to add this member");

@@ -4,6 +4,7 @@ mod discovery;
 mod discovery_v2;
 mod failure;
 mod member_lists;
+mod neighbours;
 mod new_member;
 mod peer_urls;
 mod proxied_peers;
@@ -36,7 +37,9 @@ pub use discovery_v2::first_registered_entries;
 pub use failure::{describe_directory_failure, is_about_files, is_access_error};
 pub use member_lists::{ask_peers, consult_peers};
 pub(crate) use member_lists::{fetch_member_lists, find_resolving};
-pub use new_member::{check_version_compatibility, founding_members};
+pub(crate) use neighbours::check_applicant;
+pub use neighbours::{ask_neighbours, preview_application};
+pub use new_member::founding_members;
 pub use peer_urls::{advertised_peer_urls, configured_peer_urls, founder_urls, with_srv_members};
 pub(crate) use peer_urls::{own_peer_urls, url_texts};
 pub use proxied_peers::proxied_peers_warning;
@@ -67,9 +70,6 @@ pub enum MemberStartError {
     /// Discovery through a service failed.
     #[error("failed to join discovery cluster ({0})")]
     Discovery(#[from] DiscoveryError),
-    /// This release does not support the running cluster's version.
-    #[error("incompatible with current running cluster")]
-    Incompatible,
     /// The cluster does not replace the member.
     #[error("this member cannot be replaced automatically, because {refusal}; {reason}")]
     NotReplaced {

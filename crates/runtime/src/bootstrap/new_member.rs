@@ -1,17 +1,11 @@
-//! Finds the founders of a member without a WAL, and checks the version of a cluster that it is to join.
-//!
-//! Source: etcd v3.7.1 `server/etcdserver/cluster_util.go` (`isCompatibleWithCluster`).
+//! Finds the founders of a member without a WAL.
 
 use kvorum_config::{Config, DiscoveryConfig, Url};
+use kvorum_member::cluster::ClusterMember;
 use kvorum_member::cluster::identity::initial_member_id;
-use kvorum_member::cluster::{ClusterMember, SERVER_VERSION};
-use kvorum_member::start::NewMember;
-use tracing::warn;
 
-use super::member_lists::peer_timeout;
 use super::peer_urls::{own_peer_urls, url_texts};
 use super::{MemberStartError, discovery, discovery_v2};
-use crate::peer::{Dialer, MIN_CLUSTER_VERSION, rpc};
 
 /// Returns `config` with `initial_cluster` filled in by discovery, if discovery is configured.
 pub(super) async fn with_discovered_members(config: &Config) -> Result<Config, MemberStartError> {
@@ -57,44 +51,4 @@ pub async fn founding_members(
 fn new_founding_member(name: &str, urls: &[Url], token: &str) -> ClusterMember {
     let urls = url_texts(urls);
     ClusterMember::new(initial_member_id(&urls, token), urls, false).with_name(name)
-}
-
-/// Checks that this release is compatible with the cluster version and with every reachable member.
-///
-/// # Errors
-/// It is not, or no member answers.
-pub async fn check_version_compatibility(
-    config: &Config,
-    dialer: &Dialer,
-    new: &NewMember,
-) -> Result<(), MemberStartError> {
-    let (running, own, timeout) = (&new.members, new.owner.node, peer_timeout(config));
-    let mut any_responded = false;
-    for member in running.iter().filter(|member| member.id() != own) {
-        for url in &member.peer_urls {
-            let Ok(versions) = rpc::fetch_versions(dialer, url, timeout).await else {
-                continue;
-            };
-            let newer = versions
-                .cluster
-                .is_some_and(|cluster| cluster > SERVER_VERSION.without_patch());
-            let min_version = MIN_CLUSTER_VERSION.parse();
-            if newer || min_version.is_ok_and(|min_version| versions.server < min_version) {
-                warn!(
-                    "remote-peer-id" = %member.id(),
-                    server = %versions.server,
-                    "cannot join: the running cluster has an incompatible version"
-                );
-                return Err(MemberStartError::Incompatible);
-            }
-            any_responded = true;
-            break;
-        }
-    }
-    // If this member is the only one in the list, there was nobody to ask.
-    if any_responded || running.len() == 1 {
-        Ok(())
-    } else {
-        Err(MemberStartError::Incompatible)
-    }
 }

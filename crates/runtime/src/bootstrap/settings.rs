@@ -10,6 +10,7 @@ use kvorum_member::consensus;
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::lease::LeaseDeadlines;
 use kvorum_member::official::V2DataPolicy;
+use kvorum_member::quota::Quota;
 use kvorum_member::restore::RestoreIdentity;
 use kvorum_member::start::{Refusal, Start, StartSettings};
 use kvorum_proto::ids::MemberId;
@@ -49,6 +50,8 @@ pub fn begin(
         },
         forces_new_cluster: is_forced,
         repairs: config.kvorum_repair,
+        quota: Quota::from_flag(config.quota_backend_bytes),
+        learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
         recovery_token: Some(config.kvorum_recover.clone()).filter(|it| !it.is_empty()),
         restore,
         v2: match config.enable_v2 {

@@ -12,7 +12,6 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::replicas::has_official_peer;
 use crate::MemberHandle;
 use crate::clock::MonotonicClock;
 
@@ -46,7 +45,7 @@ pub async fn manage_no_space_alarms(member: MemberHandle) {
 /// another is down raises none, so that writes resume with that one. Nor does one beside etcd, which would never clear it.
 async fn raise_alarm_if_all_disks_are_full(member: &MemberHandle) {
     let is_due = member.is_disk_low() && member.standing().is_quorum_short;
-    if is_due && !has_official_peer(member).await {
+    if is_due && !member.has_official_peer().await {
         let alarm = quota::raise_nospace_request(member.identity().member);
         // The next poll tries again.
         let _ = (member.propose_as(Principal::ANONYMOUS, Payload::Alarm(alarm))).await;

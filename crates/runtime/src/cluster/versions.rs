@@ -15,7 +15,10 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use crate::MemberHandle;
-use crate::peer::{MIN_CLUSTER_VERSION, rpc};
+use crate::peer::rpc;
+
+/// Source: etcd v3.7.1 `api/version/version.go`, `MinClusterVersion`.
+const MIN_CLUSTER_VERSION: Version = Version::v3(0);
 
 /// Interval between version checks while the cluster has no version yet.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -128,7 +131,7 @@ fn next_cluster_version(
     let Some(current) = current else {
         // A new cluster gets a version even while a member is unreachable. The minimum suits any
         // member, and is raised once all have answered.
-        return lowest.or(MIN_CLUSTER_VERSION.parse().ok());
+        return lowest.or(Some(MIN_CLUSTER_VERSION));
     };
     let lowest = lowest?;
     match target {

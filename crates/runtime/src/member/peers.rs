@@ -1,9 +1,11 @@
 //! Access to a member's peer connections.
 
+use futures_util::future::join_all;
 use kvorum_member::recovery::PeerPosition;
 use kvorum_proto::ids::MemberId;
 
 use super::MemberHandle;
+use crate::peer::rpc::runs_kvorum;
 use crate::peer::{Dialer, PeerLinks};
 use crate::telemetry::forwarding::ForwardingFailures;
 
@@ -57,5 +59,14 @@ impl MemberHandle {
         links
             .map(|links| links.local_context().dialer.clone())
             .unwrap_or_default()
+    }
+
+    /// Whether a peer runs etcd. Skips those that are down, because they are the reason for a replacement.
+    pub(crate) async fn has_official_peer(&self) -> bool {
+        let (cluster, dialer) = (self.read_view().cluster, self.dialer());
+        let mut peers = Vec::from_iter(cluster.membership.members());
+        peers.retain(|it| self.is_peer_reachable(it.id()));
+        let answers = join_all(peers.iter().map(|it| runs_kvorum(&dialer, it))).await;
+        answers.contains(&Some(false))
     }
 }

@@ -12,10 +12,12 @@ use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::kvorumpb::PrefixQuota;
 use kvorum_threads::Mutex;
 use kvorum_transport::{Code, Status};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::MemberHandle;
 use crate::errors::stop_on_damage;
+use crate::peer::prefix_limits::{Lenders, PrefixLimits};
 
 /// Writes through other members count after this time at the latest.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,7 +25,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// A changed file is applied once two reads in a row agree, so that one that is being written lifts no limit.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The limits with their use, as writes see them. Unset without the flag.
+/// The limits with their use, as writes see them. Unset until there are any.
 #[derive(Default)]
 pub(crate) struct SharedPrefixQuotas(OnceLock<Mutex<PrefixQuotas>>);
 
@@ -50,6 +52,22 @@ impl MemberHandle {
         })
     }
 
+    /// The limits for a peer, or `None` until they are in force.
+    pub(crate) fn prefix_limits(&self) -> Option<PrefixLimits> {
+        let without_use = |row: &PrefixQuota| PrefixQuota {
+            bytes: 0,
+            keys: 0,
+            ..row.clone()
+        };
+        let rows = self
+            .shared_prefix_quotas()
+            .lock()?
+            .rows()
+            .map(without_use)
+            .collect();
+        Some(PrefixLimits { rows })
+    }
+
     /// The rows of `--kvorum-quota-file`, with their use.
     #[must_use]
     pub fn prefix_quotas(&self) -> Vec<PrefixQuota> {
@@ -58,36 +76,63 @@ impl MemberHandle {
     }
 }
 
-/// Puts the file's limits into force, and starts the thread that keeps them current. Does nothing without the flag.
+/// Puts the file's limits into force, and keeps them current. Without the flag, it does that with the limits of a peer.
 ///
 /// # Errors
 /// The file is invalid, or the thread cannot be started.
-pub fn enforce_quota_file(member: &MemberHandle, config: &Config) -> io::Result<()> {
+pub async fn enforce_quota_file(member: &MemberHandle, config: &Config) -> io::Result<()> {
     if config.kvorum_quota_file.is_empty() {
-        return Ok(());
+        return borrow_limits(member).await;
     }
     let path = PathBuf::from(&config.kvorum_quota_file);
     let rows = read_quota_file(&path).map_err(io::Error::other)?;
     info!(path = %path.display(), prefixes = rows.len(), "loaded the quota file");
-    let mut keeper = QuotaKeeper {
-        member: member.clone(),
-        path,
-        quotas: PrefixQuotas::new(rows.clone()),
-        last_read: Ok(rows.clone()),
-        handled: Ok(rows),
+    QuotaKeeper::start(member, LimitSource::File(path), rows)
+}
+
+/// Asks the peers once before the first client, and then in the background. The keeper starts with the first limits.
+async fn borrow_limits(member: &MemberHandle) -> io::Result<()> {
+    let Some(links) = member
+        .peer_links()
+        .filter(|_| !member.is_on_trial())
+        .cloned()
+    else {
+        return Ok(());
     };
-    // A restart must not let a full prefix grow, so this comes before the first client.
-    keeper.measure();
-    let _ = member
-        .shared_prefix_quotas()
-        .0
-        .set(Mutex::new(keeper.quotas.clone()));
-    kvorum_threads::spawn("quota", move || keeper.run()).map(drop)
+    let (member, mut lenders) = (member.clone(), Lenders::default());
+    let (sender, receiver) = watch::channel(Vec::new());
+    let mut unused_source = Some(LimitSource::Peer(receiver));
+    let mut pass_on = move |member: &MemberHandle, rows: Vec<PrefixQuota>| {
+        if sender.send_replace(rows.clone()) != rows {
+            info!(
+                prefixes = rows.len(),
+                "took the limits of a peer's quota file, because this member has none"
+            );
+        }
+        let source = unused_source.take_if(|_| !rows.is_empty());
+        source.map_or(Ok(()), |source| QuotaKeeper::start(member, source, rows))
+    };
+    pass_on(&member, lenders.refresh(&links).await)?;
+    tokio::spawn(async move {
+        while !member.is_stopping() {
+            // Neither a peer's restart nor a change of its file has a signal.
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            if let Err(error) = pass_on(&member, lenders.refresh(&links).await) {
+                warn!(%error, "cannot enforce the limits of a peer's quota file");
+            }
+        }
+    });
+    Ok(())
+}
+
+enum LimitSource {
+    File(PathBuf),
+    Peer(watch::Receiver<Vec<PrefixQuota>>),
 }
 
 struct QuotaKeeper {
     member: MemberHandle,
-    path: PathBuf,
+    source: LimitSource,
     /// As measured, without the writes that were admitted since.
     quotas: PrefixQuotas,
     last_read: Result<Vec<PrefixQuota>, String>,
@@ -96,6 +141,23 @@ struct QuotaKeeper {
 }
 
 impl QuotaKeeper {
+    fn start(member: &MemberHandle, source: LimitSource, rows: Vec<PrefixQuota>) -> io::Result<()> {
+        let mut keeper = Self {
+            member: member.clone(),
+            source,
+            quotas: PrefixQuotas::new(rows.clone()),
+            last_read: Ok(rows.clone()),
+            handled: Ok(rows),
+        };
+        // A restart must not let a full prefix grow, so this comes before the first client.
+        keeper.measure();
+        let _ = member
+            .shared_prefix_quotas()
+            .0
+            .set(Mutex::new(keeper.quotas.clone()));
+        kvorum_threads::spawn("quota", move || keeper.run()).map(drop)
+    }
+
     fn run(mut self) {
         let mut next_reload = Instant::now() + RELOAD_INTERVAL;
         while !self.member.is_stopping() && !kvorum_threads::is_stopping() {
@@ -109,7 +171,10 @@ impl QuotaKeeper {
     }
 
     fn reload_if_changed(&mut self) {
-        let read = read_quota_file(&self.path).map_err(|error| error.to_string());
+        let read = match &self.source {
+            LimitSource::File(path) => read_quota_file(path).map_err(|error| error.to_string()),
+            LimitSource::Peer(rows) => Ok(rows.borrow().clone()),
+        };
         if std::mem::replace(&mut self.last_read, read.clone()) != read || self.handled == read {
             return;
         }
@@ -117,7 +182,9 @@ impl QuotaKeeper {
         metrics.quota_file_invalid.set(f64::from(read.is_err()));
         match &read {
             Ok(rows) => {
-                info!(path = %self.path.display(), prefixes = rows.len(), "reloaded the quota file");
+                if let LimitSource::File(path) = &self.source {
+                    info!(path = %path.display(), prefixes = rows.len(), "reloaded the quota file");
+                }
                 self.quotas = PrefixQuotas::new(rows.clone());
                 metrics.prefix_quota_used.clear();
                 metrics.prefix_quota_limit.clear();

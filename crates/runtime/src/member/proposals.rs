@@ -279,8 +279,12 @@ impl MemberHandle {
         &self,
         change: MembershipChange,
     ) -> Result<ApplyResponse, RequestError> {
-        let id = self.0.request_ids.next();
-        let change = change.to_wire(id.0, &self.read_view().cluster.membership);
+        let is_beside_etcd = change.adds_learner() && self.has_official_peer().await;
+        let (id, cluster) = (self.0.request_ids.next(), self.read_view().cluster);
+        let change = match is_beside_etcd {
+            true => change.to_wire_beside_etcd(id.0, &cluster.membership),
+            false => change.to_wire(id.0, &cluster.membership),
+        };
         let (sender, receiver) = oneshot::channel();
         let callback = move |outcome| _ = sender.send(outcome);
         let pending = PendingProposal {

@@ -174,6 +174,19 @@ impl MemoryPlan {
             + headroom
     }
 
+    /// Whether a key index of this size and the reserves alone leave no memory for a write.
+    #[must_use]
+    pub fn is_used_up_by(&self, index_bytes: u64) -> bool {
+        let backup = if self.has_backup {
+            BACKUP_BASE_BYTES
+        } else {
+            0
+        };
+        // The index counts twice: as used, and as reserved.
+        let needed_bytes = 2 * index_bytes + backup + HEADROOM_BYTES_MIN;
+        self.limit_bytes.is_some_and(|limit| needed_bytes >= limit)
+    }
+
     /// About how much a compaction of all history lowers the need, if it frees `stored_bytes` of the store.
     #[must_use]
     pub fn history_bytes(&self, keys: &kvorum_mvcc::View, stored_bytes: u64) -> u64 {

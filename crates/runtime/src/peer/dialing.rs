@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_member::cluster::SERVER_VERSION;
+use kvorum_member::cluster::{PEER_VERSION_MIN, SERVER_VERSION};
 use kvorum_proto::ids::MemberId;
 use kvorum_threads::Mutex;
 use tokio::runtime::Handle;
@@ -25,10 +25,6 @@ const ELECTION_TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 
 /// Further URLs in a peer's `X-PeerURLs` header are ignored.
 const ANNOUNCED_URLS_MAX: usize = 16;
-
-/// The oldest cluster version that this release supports.
-/// Source: etcd v3.7.1 `api/version/version.go`, `MinClusterVersion`.
-pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
 /// A peer's URLs. One is in use at a time, and a failure advances to the next.
 #[derive(Debug)]
@@ -167,7 +163,8 @@ pub(super) fn peer_request_headers(
     let mut headers = vec![
         ("X-Server-From", local.identity.member.to_string()),
         ("X-Server-Version", SERVER_VERSION.to_string()),
-        ("X-Min-Cluster-Version", MIN_CLUSTER_VERSION.to_owned()),
+        // An older peer refuses the request, and so never gets an entry of this member.
+        ("X-Min-Cluster-Version", PEER_VERSION_MIN.to_string()),
         ("X-Etcd-Cluster-ID", local.identity.cluster.to_string()),
         history::header(local.dialer.history.get()),
     ];

@@ -132,6 +132,7 @@ mod tests {
             cluster: None,
             history: kvorum_member::history::HistoryStamp::Unsupported,
             founding_revision: None,
+            store: None,
             round_trip: Duration::ZERO,
         }
     }

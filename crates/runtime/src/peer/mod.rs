@@ -43,6 +43,7 @@ mod outbox;
 mod pipeline;
 mod pool;
 pub(crate) mod position;
+pub(crate) mod prefix_limits;
 mod probe;
 pub(crate) mod raft_requests;
 mod reader;
@@ -54,6 +55,7 @@ mod snapshot;
 mod snapshot_slot;
 pub(crate) mod state;
 mod status;
+pub(crate) mod store_use;
 mod throttle;
 mod wire;
 
@@ -81,8 +83,8 @@ use first_links::FirstLinks;
 use link::PeerLink;
 use snapshot_slot::IncomingSnapshotSlot;
 
+pub use dialing::Dialer;
 pub(crate) use dialing::sender_id;
-pub use dialing::{Dialer, MIN_CLUSTER_VERSION};
 pub use outbox::OUTBOX_BYTES_MAX;
 pub(crate) use outbox::PendingFlush;
 pub(crate) use request::FOUNDING_REVISION_HEADER;

@@ -4,7 +4,7 @@
 
 use std::convert::identity;
 
-use kvorum_member::cluster::{SERVER_VERSION, Version};
+use kvorum_member::cluster::{PEER_VERSION_MIN, SERVER_VERSION, Version};
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb;
 use prost::Message as _;
@@ -71,11 +71,10 @@ pub(super) fn check_sender_cluster_and_version(
         version_header("x-server-version"),
         version_header("x-min-cluster-version"),
     );
-    let our_min: Result<Version, _> = dialing::MIN_CLUSTER_VERSION.parse();
     let compatible = matches!(
-        (theirs, their_min, our_min),
-        (Ok(theirs), Ok(their_min), Ok(our_min))
-            if theirs.without_patch() >= our_min && SERVER_VERSION >= their_min
+        (theirs, their_min),
+        (Ok(theirs), Ok(their_min))
+            if theirs >= PEER_VERSION_MIN && SERVER_VERSION >= their_min
     );
     let refuse = |text: &str| {
         warn!(

@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_member::history::HistoryStamp;
+use kvorum_member::start::NeighbourStore;
 use kvorum_proto::ids::ClusterId;
 use kvorum_transport::{IncomingResponse, OutgoingHttpBody, OutgoingRequest};
 use tokio::time::{Instant, timeout_at};
 
 use super::pool::PooledConnection;
-use super::{Dialer, history};
+use super::{Dialer, history, store_use};
 
 /// Size limit of a peer's response, which may list all keys of a lease.
 /// Source: etcd v3.7.1 `server/lease/leasehttp/http.go`, `maxLeaseHTTPResponseSize`.
@@ -43,6 +44,8 @@ pub struct PeerResponse {
     pub(crate) history: HistoryStamp,
     /// The peer's initial revision, if its log has only the founding entries. etcd members do not report it.
     pub(crate) founding_revision: Option<i64>,
+    /// How full the peer is. Only `/version` has it.
+    pub(crate) store: Option<NeighbourStore>,
     /// The time that the request took once it had a connection.
     pub(crate) round_trip: Duration,
 }
@@ -171,6 +174,7 @@ impl PeerResponse {
         let history = history::of_response(&head);
         let founding_revision =
             head.parse_header(FOUNDING_REVISION_HEADER, |it| it.parse().ok())?;
+        let store = head.parse_header(store_use::HEADER, store_use::parse_header)?;
         let body = head.body.read_to_end(RESPONSE_BYTES_MAX).await;
         Ok(Self {
             status: head.status,
@@ -178,6 +182,7 @@ impl PeerResponse {
             cluster,
             history,
             founding_revision,
+            store,
             round_trip: started.elapsed(),
         })
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kvorum_member::apply::RequestError;
 use kvorum_member::cluster::{ClusterMember, PeerMemberList, Version};
 use kvorum_member::history::HistoryStamp;
+use kvorum_member::start::NeighbourStore;
 use kvorum_proto::etcdserverpb::RequestHeader;
 use kvorum_proto::ids::{ClusterId, LogIndex, MemberId};
 use kvorum_proto::raftpb;
@@ -146,6 +147,8 @@ pub(crate) struct PeerVersions {
     /// `None` until the cluster version has been decided.
     pub(crate) cluster: Option<Version>,
     pub(crate) is_kvorum: bool,
+    /// `None` from etcd, and from Kvorum up to 0.4.
+    pub(crate) store: Option<NeighbourStore>,
 }
 
 /// Fetches the server and cluster versions from the peer at `url`.
@@ -160,7 +163,8 @@ pub(crate) async fn fetch_versions(
     let response = PeerRequest::get("/version")
         .send(dialer, url, time_limit)
         .await?;
-    let fields: serde_json::Value = serde_json::from_slice(&response.require_ok()?.body)?;
+    let response = response.require_ok()?;
+    let fields: serde_json::Value = serde_json::from_slice(&response.body)?;
     let version = |name: &str| fields.get(name)?.as_str()?.parse::<Version>().ok();
     let server = version("etcdserver")
         .ok_or_else(|| io::Error::other("peer's /version response has no server version"));
@@ -168,7 +172,19 @@ pub(crate) async fn fetch_versions(
         server: server?,
         cluster: version("etcdcluster"),
         is_kvorum: fields.get("kvorum").is_some(),
+        store: response.store,
     })
+}
+
+/// Returns `None` if the peer does not answer.
+pub(crate) async fn runs_kvorum(dialer: &Dialer, peer: &ClusterMember) -> Option<bool> {
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    for url in &peer.peer_urls {
+        if let Ok(versions) = fetch_versions(dialer, url, TIMEOUT).await {
+            return Some(versions.is_kvorum);
+        }
+    }
+    None
 }
 
 /// Asks the leader to promote a learner, on behalf of the client with this token. Apply refuses a second promotion.

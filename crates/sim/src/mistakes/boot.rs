@@ -139,6 +139,9 @@ impl Site {
                 }
                 start.answers.peers = Some(answers);
             }
+            Step::AskNeighbours(arrival) => {
+                start.answers.neighbours = Some(self.ask_neighbours(index, &arrival));
+            }
             // The hosts of this drill have no backup.
             Step::AskBackup(founder) => _ = start.on_backup_listed(&founder, None),
             Step::Prepare(Preparation::InstallRestore) => {
@@ -166,6 +169,7 @@ impl Site {
 
     fn launch(&mut self, index: HostIndex, start: Start<Disk>, launch: Launch) -> Outcome {
         self.check_launch(index, &launch);
+        self.check_newcomer(index);
         let (files, origin) = (start.files.clone(), start.origin(&launch));
         let state =
             StateJobExecutor::new(start.files.state_directory()).with_history(files.clone());

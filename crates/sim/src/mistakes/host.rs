@@ -8,12 +8,14 @@ use kvorum_member::cluster::identity::initial_member_id;
 use kvorum_member::cluster::{ClusterMember, ConfiguredMember};
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::V2DataPolicy;
+use kvorum_member::quota::Quota;
 use kvorum_member::recovery::RecoveryToken;
 use kvorum_member::start::{Start, StartSettings};
 use kvorum_storage::checkpoint::CheckpointDir;
 use kvorum_storage::vfs::{DIRECTORY_MODE, Vfs as _};
 
 use super::boot::Wait;
+use super::newcomers::Flaw;
 use super::process::Process;
 use super::restoring::RestoreSetting;
 use crate::disk::Disk;
@@ -102,6 +104,8 @@ pub(super) struct Settings {
     pub(super) has_separate_wal: bool,
     pub(super) forces_new_cluster: bool,
     pub(super) is_replica: bool,
+    pub(super) is_cluster_existing: bool,
+    pub(super) flaw: Option<Flaw>,
     pub(super) leader_priority: Option<u64>,
     pub(super) recovery_token: Option<RecoveryToken>,
     /// The host runs a release that knows nothing of histories.
@@ -176,10 +180,15 @@ impl Host {
             member: self.configured(),
             peer_urls: self.configured_peers().into_iter().map(url).collect(),
             discovers_peers: false,
-            is_cluster_existing: false,
+            is_cluster_existing: self.settings.is_cluster_existing,
             join: self.join_flags(),
             forces_new_cluster: self.settings.forces_new_cluster,
             repairs: true,
+            quota: match self.settings.flaw {
+                Some(Flaw::SmallQuota(bytes)) => Quota::Bytes(bytes),
+                _ => Quota::Unlimited,
+            },
+            learners_max: 1,
             recovery_token: self.settings.recovery_token.map(|it| it.to_string()),
             restore: self.restore.as_ref().map(RestoreSetting::identity),
             v2: V2DataPolicy::Refuse,

@@ -11,7 +11,7 @@ use kvorum_member::cluster::{ClusterMember, MembershipChange};
 use kvorum_member::core::CoreInput;
 use kvorum_member::history::HistoryStamp;
 use kvorum_member::reconfiguration::Contact;
-use kvorum_member::start::Start;
+use kvorum_member::start::{Arrival, NewMember, Refusal, Start};
 use kvorum_proto::ids::MemberId;
 
 use super::Site;
@@ -87,7 +87,19 @@ impl Site {
         self.note(|| format!("applicant {index} has asked host {leader}: {action:?}"));
         match action {
             ApplicantAction::Wait(_) => {}
-            ApplicantAction::Accept(record) => self.hosts[index].files().save_admission(&record)?,
+            ApplicantAction::Accept(record) => {
+                let new = NewMember::admitted(&record, applicant.request().member.id());
+                let arrival = Arrival::joining(&new);
+                let neighbours = self.ask_neighbours(index, &arrival);
+                if let Err(refusal) = arrival
+                    .check(&start.settings, &neighbours)
+                    .map_err(Refusal::Harm)
+                {
+                    self.count_refusal(&refusal);
+                    return Ok(Progress::Exit(refusal.to_string()));
+                }
+                self.hosts[index].files().save_admission(&record)?;
+            }
             ApplicantAction::Enter(record) => {
                 self.check_same_history(leader, index, "a replacement");
                 let launch = start.enter(record, applicant.request().member.id())?;

@@ -10,6 +10,7 @@ mod checks;
 mod host;
 mod joining;
 mod network;
+mod newcomers;
 mod operator;
 mod priorities;
 mod process;
@@ -129,6 +130,7 @@ impl Site {
             self.run_for_random(5, 60);
         }
         self.put_things_right();
+        self.add_unfit_newcomer();
     }
 
     /// The host that only clones run on.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_member::start::{Launch, Refusal};
+use kvorum_member::start::{Harm, Launch, Refusal};
 
 use super::Site;
 use super::checks::{read_volume, writes_in};
@@ -29,6 +29,9 @@ impl Site {
             Refusal::Copy => "starts refused on a copy",
             Refusal::EarlierData(_) => "starts refused for earlier data",
             Refusal::FounderRunsAlone(_) => "starts refused for a founder that runs alone",
+            Refusal::Harm(Harm::OldRelease(..)) => "starts refused beside etcd 3.4",
+            Refusal::Harm(Harm::TrialVotes) => "starts refused for a trial with a vote",
+            Refusal::Harm(Harm::QuotaBelowStore { .. }) => "starts refused for a small quota",
             Refusal::Settings(_) => "starts refused for contradicting settings",
             _ => "starts refused otherwise",
         });

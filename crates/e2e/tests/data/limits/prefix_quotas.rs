@@ -94,6 +94,34 @@ fn tenant_at_its_limit_fails_no_write_of_another() {
 }
 
 #[test]
+fn member_without_the_file_follows_that_of_a_peer() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 2], &[]) else {
+        return;
+    };
+    write_rules(&cluster, RULES);
+    cluster.launch_all();
+    cluster.add_flags(0, &["--kvorum-quota-file=quotas.yaml"]);
+    cluster.restart(0);
+    let wait_until_refused = |cluster: &TestCluster, key, is_expected| {
+        cluster.poll_until("the limit", || {
+            cluster.etcdctl_on(1, &["del", key]);
+            let output = cluster.etcdctl_on(1, &["put", key, "v"]);
+            let is_refused = output.stderr.contains("keys in use");
+            (is_refused == is_expected && (is_refused || output.code == Some(0))).then_some(())
+        });
+    };
+    cluster.put("/b/1", "v");
+    cluster.put("/b/2", "v");
+    wait_until_refused(&cluster, "/b/3", true);
+    write_rules(&cluster, "- {prefix: /b/, keys: 3}\n");
+    wait_until_refused(&cluster, "/b/3", false);
+    wait_until_refused(&cluster, "/b/4", true);
+    cluster.add_flags(0, &["--kvorum-quota-file="]);
+    cluster.restart(0);
+    wait_until_refused(&cluster, "/b/4", false);
+}
+
+#[test]
 fn file_is_reloaded_unless_it_is_broken() {
     warnings::allow(&["cannot reload the quota file"]);
     let Some(cluster) = start(1) else {

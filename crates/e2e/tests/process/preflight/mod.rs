@@ -8,3 +8,4 @@ mod kubeadm;
 mod old_flags;
 mod report;
 mod routines;
+mod write_limits;

@@ -1,6 +1,7 @@
 //! A learner on trial beside etcd (`docs/manual/trial.md`).
 
 mod harmless;
+mod neighbours;
 mod proof;
 mod switching;
 mod tools;

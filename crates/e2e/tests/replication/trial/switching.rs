@@ -62,7 +62,7 @@ fn promotion_ends_the_trial() {
 }
 
 #[test]
-fn forgotten_flags_are_named() {
+fn forgotten_flag_is_named() {
     let flags = ["--strict-reconfig-check=false"];
     let Some(mut cluster) = TestCluster::start(&[ServerUnderTest::Official371], &flags) else {
         return;
@@ -76,13 +76,5 @@ fn forgotten_flags_are_named() {
         0,
         "doctor",
         "restart it with --kvorum-serve-as-learner",
-    );
-
-    let voter = cluster.add_member(Kvorum, false).expect("Kvorum is built");
-    cluster.add_flags(voter, &["--kvorum-serve-as-learner"]);
-    cluster.restart(voter);
-    assert_eq!(
-        super::count_logged(&cluster, voter, "added without --learner"),
-        1
     );
 }

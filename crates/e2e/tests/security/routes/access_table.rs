@@ -1,8 +1,10 @@
 //! Calls every route in `docs/design/access.md` as each kind of caller. A unit test of `embed` keeps the table complete.
 
+use std::fs;
+
 use kvorum_e2e::grpc::{RawGrpcConnection, block_on, frame};
 use kvorum_e2e::peers::ServerUnderTest;
-use kvorum_e2e::server::free_port;
+use kvorum_e2e::server::{create_temp_dir, free_port};
 use kvorum_e2e::warnings::{self, causes};
 use serde_json::json;
 
@@ -149,7 +151,11 @@ fn every_http_route_admits_the_callers_that_the_access_table_names() {
     warnings::allow(causes::OTHER_CLUSTER);
     let metrics_port = free_port();
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}");
-    let flags = ["--enable-v2", "--enable-pprof", &metrics];
+    let folder = create_temp_dir();
+    let quota_file = folder.join("quotas.yaml");
+    fs::write(&quota_file, "[]").expect("a writable folder");
+    let quotas = format!("--kvorum-quota-file={}", quota_file.display());
+    let flags = ["--enable-v2", "--enable-pprof", &metrics, &quotas];
     let Some(cluster) = setup::start_member(ServerUnderTest::Kvorum, &flags) else {
         return;
     };
@@ -211,6 +217,8 @@ fn every_http_route_admits_the_callers_that_the_access_table_names() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+    drop(cluster);
+    fs::remove_dir_all(folder).expect("the test owns it");
 }
 
 /// Has the fields of every call of the dashboard.

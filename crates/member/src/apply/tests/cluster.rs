@@ -134,7 +134,7 @@ fn only_known_members_can_publish_attributes() {
     );
     assert_eq!(
         reason,
-        "cannot apply log entry 3: cannot set the name and client URLs of unknown member 9; on trial, --max-learners must be that of the voters"
+        "cannot apply log entry 3: cannot set the name and client URLs of unknown member 9; --max-learners must be that of the members that run etcd"
     );
 }
 
@@ -276,4 +276,30 @@ fn legacy_v2_entries_set_member_attributes_and_version() {
     let user_key = request("PUT", "/1/a", "b").encode_to_vec();
     let reason = expect_fatal_error(&mut fixture, EntryType::EntryNormal, user_key);
     assert!(reason.contains("v2 API request"), "{reason}");
+}
+
+#[test]
+fn learner_limit_holds_only_for_additions_in_the_form_of_etcd() {
+    let mut fixture = ApplyFixture::new();
+    fixture.apply.learner_limit.learners_max = Some(1);
+    let mut add = |id: u64, is_beside_etcd| {
+        let mut learner = voting_member(id);
+        learner.is_learner = true;
+        let change = MembershipChange::Add(learner);
+        let result = fixture.apply_conf_change(&match is_beside_etcd {
+            true => change.to_wire_beside_etcd(0, &Membership::new()),
+            false => to_conf_change(&change),
+        });
+        let is_listed = fixture.apply.cluster().membership.member(MemberId(id));
+        let is_listed = is_listed.is_some();
+        let needs_checkpoint = std::mem::take(&mut fixture.apply.learner_limit.needs_checkpoint);
+        (result.err(), is_listed, needs_checkpoint)
+    };
+    assert_eq!(add(5, true), (None, true, false));
+    assert_eq!(add(5, true), (Some(RequestError::MemberExist), true, false));
+    assert_eq!(
+        add(6, true),
+        (Some(RequestError::TooManyLearners), false, true)
+    );
+    assert_eq!(add(6, false), (None, true, false));
 }

@@ -228,6 +228,7 @@ impl Consensus {
             || self.halt_if_history_conflicts(&message)
             || self.halt_if_leading_other_history(&message, sender_history)
             || self.halt_if_founded_again(&message, sender_history)
+            || !self.may_answer_etcd_leader(&message, sender_history)
         {
             return;
         }
@@ -571,6 +572,7 @@ impl Consensus {
             }
             Ok(_) if !self.screen_by_history(message) => {}
             Ok(_) if !self.screen_leader(from, Term(message.term())) => {}
+            Ok(converted) if !self.may_answer_etcd_leader(&converted, message.vote().into()) => {}
             Ok(converted) if self.may_install_snapshot(from, index) => {
                 if let Err(error) = self.node.step(converted) {
                     tracing::debug!(

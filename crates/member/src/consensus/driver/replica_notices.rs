@@ -19,10 +19,6 @@ impl Consensus {
         announced.filter(|id| learners.contains(&id.0)).collect()
     }
 
-    pub(crate) fn act_as_ordinary_learner(&mut self) {
-        self.config.serves_as_learner = false;
-    }
-
     pub(super) fn replica_state(&self) -> ReplicaState {
         if self.is_replica() {
             self.leader_support.state()

@@ -8,7 +8,7 @@ use super::cluster::RaftTestCluster;
 use super::member::{TestMember, config};
 
 /// Member 1 is the sole voter, and member 2 a learner that has not heard from it yet.
-fn voter_and_learner(serves_as_learner: bool) -> RaftTestCluster {
+pub(super) fn voter_and_learner(serves_as_learner: bool) -> RaftTestCluster {
     let mut cluster = RaftTestCluster::new(1);
     cluster.members[0].input(ConsensusInput::ProposeConfChange(ConfChange {
         r#type: Some(ConfChangeType::ConfChangeAddLearnerNode as i32),

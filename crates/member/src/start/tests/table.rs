@@ -11,11 +11,12 @@ use super::{added, answers, founder, founders, list, list_with, own_cluster, pub
 use crate::admission::{AdmissionRecord, AdmissionStage, DataOrigin, JoinFlags};
 use crate::checkpoint::OpenError;
 use crate::cluster::{
-    ClusterMember, ConfiguredMember, Membership, MembershipChange, PeerMemberList,
+    ClusterMember, ConfiguredMember, Membership, MembershipChange, PeerMemberList, Version,
 };
 use crate::core::tests::disk::MemoryDisk;
 use crate::history::{HistoryFiles, HistoryId, HistoryRecord, HistoryStamp};
 use crate::official::{V2DataPolicy, founding_stamp};
+use crate::quota::Quota;
 use crate::recovery::RecoveryToken;
 use crate::repair::{Defect, RepairError};
 use crate::rescue::ForceNewClusterError;
@@ -24,8 +25,11 @@ use crate::restore::{
     RestoreTerms,
 };
 use crate::start::{
-    Contents, Data, DiskFacts, Launch, MemberData, Preparation, Refusal, Start, StartSettings, Step,
+    Contents, Data, DiskFacts, Launch, MemberData, Neighbour, NeighbourStore, Preparation, Refusal,
+    Start, StartSettings, Step,
 };
+
+const QUOTA_BYTES: u64 = 1_000_000;
 
 type Named<T> = (&'static str, T);
 type ChangeDisk = fn(&mut DiskFacts, &mut Contents);
@@ -323,6 +327,35 @@ fn plan_beside_backup(
     lists: &[PeerMemberList],
     later_lists: Option<&[PeerMemberList]>,
 ) -> (DiskFacts, Vec<Step>) {
+    plan_beside(
+        disk,
+        settings,
+        (lists, later_lists),
+        &[neighbour(7, true, 0)],
+    )
+}
+
+/// The member `a`, which runs this minor release and has twice the quota.
+fn neighbour(minor: u64, is_kvorum: bool, stored_bytes: u64) -> Neighbour {
+    let quota = Quota::Bytes(2 * QUOTA_BYTES);
+    Neighbour {
+        url: url("a"),
+        server: Version::v3(minor),
+        cluster: Some(Version::v3(minor)),
+        is_kvorum,
+        store: Some(NeighbourStore {
+            stored_bytes,
+            quota,
+        }),
+    }
+}
+
+fn plan_beside(
+    disk: ChangeDisk,
+    settings: &[ChangeSettings],
+    (lists, later_lists): (&[PeerMemberList], Option<&[PeerMemberList]>),
+    neighbours: &[Neighbour],
+) -> (DiskFacts, Vec<Step>) {
     let others = [url("a"), url("c")];
     let mut flags = StartSettings {
         member: ConfiguredMember {
@@ -337,6 +370,8 @@ fn plan_beside_backup(
         join: JoinFlags::default(),
         forces_new_cluster: false,
         repairs: true,
+        quota: Quota::Bytes(QUOTA_BYTES),
+        learners_max: 1,
         recovery_token: None,
         restore: None,
         v2: V2DataPolicy::Refuse,
@@ -380,6 +415,10 @@ fn plan_beside_backup(
                     "the peers are asked once"
                 );
             }
+            Step::AskNeighbours(_) => {
+                let earlier = start.answers.neighbours.replace(neighbours.to_vec());
+                assert!(earlier.is_none(), "the neighbours are asked once");
+            }
             Step::AskBackup(founder) => {
                 assert!(start.answers.backup.is_none(), "the backup is asked once");
                 let chain = later_lists.map(|_| "chain".to_owned());
@@ -400,6 +439,7 @@ fn name(step: &Step) -> String {
     let text = match step {
         Step::Prepare(preparation) => format!("{preparation:?}"),
         Step::Launch(launch) => format!("{launch:?}"),
+        Step::Refuse(Refusal::Harm(harm)) => format!("!{harm:?}"),
         Step::Refuse(refusal) => format!("!{refusal:?}"),
         Step::Apply {
             is_empty: false, ..
@@ -440,6 +480,55 @@ fn render() -> String {
 fn each_disk_with_each_setting_starts_as_the_table_says() {
     let (found, expected) = (render(), include_str!("../../../testdata/start.txt"));
     assert!(found == expected, "testdata/start.txt should be:\n{found}");
+}
+
+#[test]
+fn only_a_newcomer_that_would_do_harm_is_refused() {
+    let all_neighbours = [
+        vec![],
+        vec![neighbour(4, false, 0)],
+        vec![neighbour(5, false, 0)],
+        vec![neighbour(8, false, 0)],
+        vec![neighbour(7, true, QUOTA_BYTES)],
+        vec![neighbour(7, true, 2 * QUOTA_BYTES)],
+    ];
+    let existing: ChangeSettings = |it| it.is_cluster_existing = true;
+    let trial: ChangeSettings = |it| it.join.serves_as_learner = true;
+    let no_learners: ChangeSettings = |it| it.learners_max = 0;
+    let force: ChangeSettings = |it| it.forces_new_cluster = true;
+    let voter = [list_with(added(9, "b"))];
+    let learner = [list_with(ClusterMember::new(
+        MemberId(9),
+        vec![url("b")],
+        true,
+    ))];
+    let waiting = [list_with(founder("b"))];
+    let check =
+        |disk: &str, settings: &[ChangeSettings], lists: &[PeerMemberList], expected: &str| {
+            let change = DISKS.iter().find(|it| it.0 == disk).unwrap().1;
+            let outcomes = all_neighbours.iter().map(|neighbours| {
+                let steps = plan_beside(change, settings, (lists, None), neighbours).1;
+                name(&steps[0])
+            });
+            assert_eq!(Vec::from_iter(outcomes).join(" "), expected, "{disk}");
+        };
+    // The columns: nobody answers; etcd 3.4, 3.5 and 3.8; a store beyond this member's quota, and beyond all quotas.
+    #[rustfmt::skip]
+    let rows: [(_, &[ChangeSettings], &[PeerMemberList], _); 10] = [
+        ("empty", &[existing], &voter, "!Incompatible !OldRelease Join !Incompatible !QuotaBelowStore Join"),
+        ("empty", &[existing], &learner, "!Incompatible !OldRelease Join !Incompatible !QuotaBelowStore Join"),
+        ("empty", &[existing, trial], &voter, "!Incompatible !OldRelease !TrialVotes !Incompatible !QuotaBelowStore Join"),
+        ("empty", &[existing, trial], &learner, "!Incompatible !OldRelease Join !Incompatible Join Join"),
+        ("empty", &[existing, no_learners], &learner, "!Incompatible !OldRelease !TooManyLearners !Incompatible !QuotaBelowStore Join"),
+        ("empty", &[], &waiting, "Found !OldRelease Found !Incompatible !QuotaBelowStore Found"),
+        ("empty", &[], &[], "Found Found Found Found Found Found"),
+        ("etcd's", &[trial], &[], "TakeOver !OldRelease TakeOver TakeOver TakeOver TakeOver"),
+        ("etcd's", &[force], &[], "TakeOver TakeOver TakeOver TakeOver TakeOver TakeOver"),
+        ("used", &[trial], &[], "Restart Restart Restart Restart Restart Restart"),
+    ];
+    for (disk, settings, lists, expected) in rows {
+        check(disk, settings, lists, expected);
+    }
 }
 
 #[test]

@@ -13,8 +13,8 @@ use tracing::{error, info, warn};
 
 use super::hash_comparison::{HashVote, classify_peer_hash, fetch_peer_hash};
 use crate::bootstrap::{BootstrappedMember, StartContext};
-use crate::cluster::replicas::runs_kvorum;
 use crate::disk::defects::unix_seconds;
+use crate::peer::rpc::runs_kvorum;
 use crate::{MemberHandle, MonotonicClock};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -57,8 +57,7 @@ pub async fn begin_trial(
         save(&started.files, record);
     }
     if record.is_some() {
-        let learners_max = usize::try_from(config.max_learners).unwrap_or(usize::MAX);
-        started.core.begin_trial(learners_max);
+        started.core.begin_trial();
     }
     started.trial = record;
 }

@@ -97,10 +97,7 @@ pub(super) fn migrate(site: &mut Site, rng: &mut TestRng) {
 
 /// Some members, or all, go back to etcd 3.6. Then the operator thinks better of it.
 pub(super) fn downgrade(site: &mut Site, rng: &mut TestRng) {
-    warnings::allow(&[
-        "cannot downgrade",
-        "cannot join: the running cluster has an incompatible version",
-    ]);
+    warnings::allow(&["cannot downgrade"]);
     let members = site.truth.select(Host::is_member);
     let all_have = |site: &Site, hosts: &[usize], version: &str| {
         let has = |&host: &usize| {
