@@ -32,6 +32,7 @@ mod serving;
 mod start;
 mod start_names;
 mod upkeep;
+mod write_limits;
 
 pub use builder::Builder;
 pub use error::Error;

@@ -4,8 +4,8 @@
 use kvorum_config::{Config, Problem};
 use kvorum_logging::{LogLine, format_error_chain};
 use kvorum_member::repair::RepairError;
-use kvorum_member::start::{Data, Launch, Preparation, Question, Refusal, Start, Step};
-use kvorum_runtime::bootstrap::{self, MemberStartError, ask_peers, check_version_compatibility};
+use kvorum_member::start::{Data, Preparation, Question, Refusal, Start, Step, StoreSize};
+use kvorum_runtime::bootstrap::{self, MemberStartError, ask_neighbours, ask_peers};
 use kvorum_runtime::disk::data_directory::{self, DirectoryError, unlocked_files};
 use kvorum_runtime::disk::defects::unix_seconds;
 use kvorum_storage::checkpoint::CheckpointDir;
@@ -15,6 +15,7 @@ use crate::backup::find_earlier_chain;
 use crate::restore::{Restore, RestoreEffect, RestoreRequest, find_unused_restore_flags};
 use crate::security::dialer_for_check;
 use crate::start_names::{name_of_failure, name_of_step};
+use crate::write_limits::{self, find_used_up_limits};
 
 /// Damage is reported only if this many readings find the same. A running server changes its files during a reading,
 /// which looks like damage in a different place each time.
@@ -47,6 +48,8 @@ pub struct StartPreview {
     /// Those that lie in the data directory.
     pub data_problems: Vec<Problem>,
     lacks_access: bool,
+    /// The size of the store that a restore would bring.
+    restored: Option<StoreSize>,
 }
 
 /// Finds out what a start would do now. Without `asks_peers`, it stops where it would need their answers.
@@ -82,6 +85,7 @@ impl StartPreview {
             self.warnings.extend(steps.map(warn));
         }
         self.do_settings_contradict_data = start.do_settings_contradict_data();
+        self.check_write_limits(config, &start);
         for (message, reason) in start.warnings() {
             let warning = LogLine::warn(message).field("reason", reason);
             self.warnings.push(warning);
@@ -112,6 +116,10 @@ impl StartPreview {
                 // Discovery would register the member.
                 Step::AskPeers(Question::Founders) if config.discovery.is_enabled() => break text,
                 Step::AskPeers(_) if !asks_peers => break text,
+                Step::AskNeighbours(arrival) => {
+                    let neighbours = runtime.block_on(ask_neighbours(config, dialer, &arrival));
+                    start.answers.neighbours = Some(neighbours);
+                }
                 Step::AskPeers(question) => {
                     let answers = runtime.block_on(ask_peers(config, dialer, question))?;
                     start.answers.peers = Some(answers);
@@ -131,6 +139,10 @@ impl StartPreview {
                     let preparation = match restore.preview(runtime, dialer)? {
                         RestoreEffect::Restores(state) => {
                             self.restored_revision = state.revision;
+                            self.restored = Some(StoreSize {
+                                stored_bytes: state.stored_bytes,
+                                ..StoreSize::default()
+                            });
                             self.warnings
                                 .extend(state.doubts.into_iter().map(LogLine::warn));
                             break format!("{text}: {}", state.description);
@@ -156,8 +168,12 @@ impl StartPreview {
                     let text = format!("refuses to recover, which voids the token: {obstacle}");
                     self.add_step("refuse_recovery", text);
                 }
-                Step::Launch(Launch::Join(new)) => {
-                    runtime.block_on(check_version_compatibility(config, dialer, &new))?;
+                Step::Apply { .. } if asks_peers => {
+                    runtime.block_on(bootstrap::preview_application(
+                        config,
+                        dialer,
+                        &start.settings,
+                    ))?;
                     break text;
                 }
                 Step::Refuse(refusal) => return Err(refusal.into()),
@@ -170,6 +186,23 @@ impl StartPreview {
 
     fn add_step(&mut self, name: &'static str, text: String) {
         self.steps.push(PreviewedStep { name, text });
+    }
+
+    fn check_write_limits(&mut self, config: &Config, start: &Start<OsVfs>) {
+        let own = start.disk.contents.as_ref().and_then(|it| it.store);
+        let store = self.restored.or(own).unwrap_or_default();
+        let problems = find_used_up_limits(config, store);
+        let listed = (start.member()).and_then(|it| it.membership.member(it.history.owner.node));
+        let stays_learner =
+            config.kvorum_serve_as_learner && listed.is_some_and(|it| it.is_learner);
+        // These settings stop no write that works now, and must not hold up the rollout of another change.
+        if store.has_alarm || stays_learner {
+            let warn =
+                |it: Problem| LogLine::warn(write_limits::MESSAGE).field("reason", it.description);
+            self.warnings.extend(problems.into_iter().map(warn));
+        } else {
+            self.setting_problems.extend(problems);
+        }
     }
 
     /// Reads the data, and reports all lasting problems but the first, which the planner returns. Returns false if it

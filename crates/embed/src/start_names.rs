@@ -4,13 +4,14 @@
 //! so that renaming a variant cannot change one. No match here has a wildcard, so a new variant needs a name to compile.
 
 use kvorum_member::recovery::RecoveryObstacle;
-use kvorum_member::start::{Launch, Preparation, Refusal, Step};
+use kvorum_member::start::{Harm, Launch, Preparation, Refusal, Step};
 use kvorum_runtime::bootstrap::MemberStartError;
 
 pub(crate) fn name_of_step(step: &Step) -> &'static str {
     match step {
         Step::ReadData => "read_data",
         Step::AskPeers(_) => "ask_peers",
+        Step::AskNeighbours(_) => "ask_neighbours",
         Step::AskBackup(_) => "ask_backup",
         Step::Prepare(Preparation::InstallRestore) => "install_restore",
         Step::Prepare(Preparation::CancelRestore) => "cancel_restore",
@@ -57,6 +58,11 @@ fn name_of_refusal(refusal: &Refusal) -> &'static str {
         Refusal::Copy => "copy",
         Refusal::Removed => "removed",
         Refusal::MissingVolume(..) => "missing_volume",
+        Refusal::Harm(Harm::Incompatible) => "incompatible_version",
+        Refusal::Harm(Harm::OldRelease(..)) => "old_etcd",
+        Refusal::Harm(Harm::TrialVotes) => "trial_votes",
+        Refusal::Harm(Harm::TooManyLearners(_)) => "too_many_learners",
+        Refusal::Harm(Harm::QuotaBelowStore { .. }) => "quota_below_store",
         Refusal::Unrepaired(..) => "unrepaired",
         Refusal::Repair(..) => "repair",
         Refusal::RestoreRecord(..) => "restore_record",

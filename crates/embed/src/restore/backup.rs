@@ -155,13 +155,15 @@ impl Source for ContinuousBackup<'_> {
         let scratch = CheckpointDir::scratch(&std::env::temp_dir());
         let scratch = scratch.context("cannot create a temporary file; set TMPDIR")?;
         let (restored, _, warning) = self.replay(&scratch, founders)?;
-        let keys = restored
+        let (keys, stored_bytes) = restored
             .state
             .read_view()
             .keys
             .live_keys(&Interval::all())
             .filter(|(key, _)| !key.to_slice().is_empty())
-            .count();
+            .fold((0, 0), |(keys, bytes), (_, it)| {
+                (keys + 1, bytes + it.quota_bytes())
+            });
         let later = match (self.target, self.config.kvorum_restore_chain.as_str()) {
             (Target::Latest, "") => ", or a newer state if the backup has one by then",
             (Target::Latest, _) => ", or a newer state if the named chain has one by then",
@@ -171,6 +173,7 @@ impl Source for ContinuousBackup<'_> {
             revision: Some(restored.position.revision),
             description: format!("{}, with {keys} keys{later}", restored.position),
             doubts: warning.into_iter().chain(restored.failures).collect(),
+            stored_bytes,
         })
     }
 

@@ -127,12 +127,16 @@ impl Source for SnapshotFile {
         check_space_for_import(&vfs, directory, path, &snapshot, 0)?;
         let time = DateTime::<Utc>::from(path.metadata()?.modified()?);
         let time = time.to_rfc3339_opts(SecondsFormat::Secs, true);
-        let keys = keys.len();
+        let sizes = keys
+            .values()
+            .map(|it| u64::from(*it) + kvorum_mvcc::RECORD_OVERHEAD_BYTES);
+        let (stored_bytes, keys) = (sizes.sum(), keys.len());
         let state = format!("revision {revision}, from a file written at {time}, with {keys} keys");
         Ok(RestoredState {
             revision: Some(revision),
             description: state,
             doubts: Vec::new(),
+            stored_bytes,
         })
     }
 

@@ -114,6 +114,7 @@ impl<'a> Restore<'a> {
                 revision: None,
                 description: "the other members found it, and this one joins them".to_owned(),
                 doubts: Vec::new(),
+                stored_bytes: 0,
             }));
         }
         let mut state = self

@@ -12,6 +12,8 @@ pub(crate) struct RestoredState {
     pub(crate) description: String,
     /// Reasons why it may not be the state that the operator wants.
     pub(crate) doubts: Vec<String>,
+    /// What its keys count against the quota.
+    pub(crate) stored_bytes: u64,
 }
 
 pub(super) trait Source {

@@ -10,6 +10,7 @@ mod checks;
 mod host;
 mod joining;
 mod network;
+mod newcomers;
 mod old_disks;
 mod operator;
 mod priorities;
@@ -130,6 +131,7 @@ impl Site {
             self.run_for_random(5, 60);
         }
         self.put_things_right();
+        self.add_unfit_newcomer();
     }
 
     /// The host that only clones run on.
