@@ -57,6 +57,7 @@ pub struct Client {
     /// Set if the timeout applies only to the time without progress.
     transfer: Option<Arc<TransferProgress>>,
     require_leader: bool,
+    allows_stale_snapshots: bool,
     retries_writes: bool,
     /// Lowers the configured limit for the unary calls of this clone.
     pub(crate) response_bytes_max: usize,
@@ -87,6 +88,7 @@ impl Client {
             timeout: None,
             transfer: None,
             require_leader: false,
+            allows_stale_snapshots: false,
             retries_writes: false,
             response_bytes_max: usize::MAX,
         })
@@ -117,6 +119,16 @@ impl Client {
     pub fn with_require_leader(&self) -> Self {
         Self {
             require_leader: true,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone whose [`snapshot`](Self::snapshot) also succeeds on a Kvorum member that has had no quorum since its
+    /// start. That member's data may be far out of date.
+    #[must_use]
+    pub fn with_stale_snapshots(&self) -> Self {
+        Self {
+            allows_stale_snapshots: true,
             ..self.clone()
         }
     }
@@ -450,6 +462,10 @@ impl Client {
         }
         if self.require_leader {
             headers.insert("hasleader", HeaderValue::from_static("true"));
+        }
+        if self.allows_stale_snapshots {
+            let key = kvorum_proto::grpc::ALLOW_STALE_KEY;
+            headers.insert(key, HeaderValue::from_static("true"));
         }
         // A server would end a transfer at this deadline, however well it progresses.
         if let Some(timeout) = self.timeout.filter(|_| self.transfer.is_none()) {

@@ -27,7 +27,7 @@ impl Client {
     ///
     /// # Errors
     /// The server rejects the request, or [`Error::DeadlineExceeded`]. The call is retried
-    /// while the server is unavailable.
+    /// while the server is unavailable, as it is until it has had a quorum; see [`Client::with_stale_snapshots`].
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {
         let opening = self.open_and_receive_first::<SnapshotResponse>(
             SNAPSHOT,

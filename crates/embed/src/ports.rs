@@ -224,7 +224,8 @@ struct ClientPortInfo {
 }
 
 impl ClientFacingServer {
-    /// The rest waits for a quorum. If that is lost, this member may have the only copy of the data.
+    /// The rest waits for a quorum. If that is lost, this member may have the only copy of the data, so it sends a
+    /// snapshot to a client that accepts a stale one.
     pub(crate) fn start_serving_snapshots(&self) {
         self.gate
             .open_for_stream("/etcdserverpb.Maintenance/Snapshot");

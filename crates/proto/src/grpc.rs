@@ -13,6 +13,14 @@ pub const INSISTING_HEADER_LIST_BYTES: u32 = (1 << 20) + 2379;
 /// the voters do not know its tokens. It grants no permission.
 pub const SOLE_ENDPOINT_KEY: &str = "kvorum-sole-endpoint";
 
+/// Metadata of a request for a snapshot that the member is to send even if it has had no quorum since its start. It grants
+/// no permission.
+pub const ALLOW_STALE_KEY: &str = "kvorum-allow-stale";
+
+/// The start of a member's refusal of such a request without [`ALLOW_STALE_KEY`].
+pub const STALE_REFUSAL: &str =
+    "this member has had no quorum since its start, so its data may be far out of date";
+
 /// A gRPC status code. The discriminant is its number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]

@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvorum_proto::grpc::INSISTING_HEADER_LIST_BYTES;
+use kvorum_proto::grpc::{ALLOW_STALE_KEY, INSISTING_HEADER_LIST_BYTES, STALE_REFUSAL};
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -68,7 +68,8 @@ impl ReadinessGate {
             .send_if_modified(|it| std::mem::replace(it, state) != state)
     }
 
-    /// Lets the streaming method with this path through ahead of the others. Only the first call has an effect.
+    /// Lets the streaming method with this path through ahead of the others, for callers that send [`ALLOW_STALE_KEY`].
+    /// Only the first call has an effect.
     pub fn open_for_stream(&self, path: &'static str) {
         let _ = self.early_stream.set(path);
     }
@@ -171,10 +172,19 @@ impl Service for GatedService {
     }
 
     fn start_stream(&self, call: Call, replies: StreamSink) -> Box<dyn RequestStream> {
-        if self.gate.is_open() || self.gate.early_stream.get() == Some(&call.method.path) {
+        let is_early = || self.gate.early_stream.get() == Some(&call.method.path);
+        if self.gate.is_open() || (is_early() && call.metadata.get_bytes(ALLOW_STALE_KEY).is_some())
+        {
             return self.service.start_stream(call, replies);
         }
-        replies.finish(Err(not_ready_error()));
+        replies.finish(Err(match is_early() {
+            // Clients repeat the call, so one that has only come too early succeeds.
+            true => Status::new(
+                Code::Unavailable,
+                format!("{STALE_REFUSAL}; ask another member, or use `etcdctl snapshot save --allow-stale` to take it anyway"),
+            ),
+            false => not_ready_error(),
+        }));
         Box::new(RejectedStream)
     }
 }

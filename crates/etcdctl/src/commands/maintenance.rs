@@ -226,6 +226,10 @@ pub(super) const SNAPSHOT: CommandSpec<EtcdctlAction> = CommandSpec {
             usage: "save <filename>",
             short: "Stores an etcd node backend snapshot to a given file",
             example: SNAPSHOT_EXAMPLE,
+            flags: &[FlagSpec::switch(
+                "allow-stale",
+                "Also save the data of a member that has had no quorum since its start",
+            )],
             action: Some(|line| Box::pin(snapshot::save(line))),
             ..CommandSpec::NONE
         },

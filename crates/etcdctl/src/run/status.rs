@@ -137,7 +137,7 @@ fn require_own_answers(probes: &[Probe]) -> Result<(), CommandError> {
 }
 
 /// A member that has just been cut off still names its leader, but cannot finish a linearizable read.
-async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
+pub(super) async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
     let Some(client) = settings.new_client().ok().filter(|_| has_leader) else {
         return false;
     };

@@ -250,22 +250,52 @@ fn backup_goes_on_under_the_url_that_was_restored() {
 }
 
 #[test]
-fn restarted_member_without_a_quorum_gives_a_snapshot() {
+fn restarted_member_without_a_quorum_gives_a_snapshot_only_on_request() {
     let Some(mut cluster) = start_with_data(3, &[]) else {
         return;
     };
     // The WAL learns of a commit only with the next write.
     cluster.put("next", "v");
     cluster.wait_for_equal_hashes();
-    (0..3).for_each(|member| cluster.kill(member));
-    cluster.launch(0);
     let [live, stopped] = ["live.db", "stopped.db"].map(|name| cluster.folder().join(name));
-    cluster.poll_until("a snapshot", || {
+    let endpoint = cluster.endpoint(0);
+    let save = |flags: &[&str]| {
         let mut save = Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
-        save.args(["--endpoints", &cluster.endpoint(0), "snapshot", "save"])
-            .arg(&live);
-        (run_to_completion(&mut save, "", TIMEOUT).code == Some(0)).then_some(())
+        save.args(["--endpoints", &endpoint, "snapshot", "save"]);
+        run_to_completion(save.arg(&live).args(flags), "", TIMEOUT)
+    };
+    let warning = "does not reach a quorum, so the snapshot may lack";
+    cluster.poll_until("a snapshot without a warning", || {
+        Some(save(&[])).filter(|it| it.code == Some(0) && !it.stderr.contains(warning))
     });
+    // The two snapshots must differ, because the same one is restored only once.
+    cluster.kill(1);
+    cluster.wait_for_leader();
+    for _ in 0..2 {
+        cluster.etcdctl_ok_on(0, &["put", "later", "v"]);
+    }
+    // etcd's recovery scripts take a snapshot from a member that has lost its quorum while it ran.
+    cluster.kill(2);
+    let saved = save(&[]);
+    assert!(
+        saved.code == Some(0) && saved.stderr.contains(warning),
+        "{saved:?}"
+    );
+
+    cluster.kill(0);
+    cluster.launch(0);
+    let saved = cluster.poll_until("a snapshot", || {
+        Some(save(&["--allow-stale"])).filter(|it| it.code == Some(0))
+    });
+    assert!(saved.stderr.contains(warning), "{saved:?}");
+    for flags in [&[][..], &["--command-timeout=3s"]] {
+        let refused = save(flags);
+        let error = refused.stderr.lines().last().unwrap_or_default();
+        assert!(
+            refused.code != Some(0) && error.contains("--allow-stale"),
+            "{refused:?}"
+        );
+    }
     let mut save = Command::new(kvorum_etcdutl_binary());
     save.args(["snapshot", "save", "--data-dir"])
         .arg(cluster.data_directory(1))

@@ -11,10 +11,12 @@ use aws_lc_rs::digest::{Context, SHA256};
 use kvorum_cli::failure::{INTERRUPTED, log_json};
 use kvorum_cli::{CommandError, ParsedArgs, go, input, print_bytes, print_stderr};
 use kvorum_client::{Client, Error, Snapshot};
+use kvorum_proto::grpc::STALE_REFUSAL;
 use kvorum_proto::progress::Progress;
 
 use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
+use super::status::reaches_quorum;
 use crate::failure;
 use crate::run::survey::probe;
 use crate::settings::{GlobalSettings, are_variables_defaults};
@@ -39,7 +41,10 @@ pub(crate) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
             "snapshot must be requested to one selected node, not multiple [{endpoints}]"
         )));
     };
-    let client = settings.new_client()?;
+    let mut client = settings.new_client()?;
+    if line.bool_flag("allow-stale") {
+        client = client.with_stale_snapshots();
+    }
     settings
         .log_in(&client)
         .await
@@ -50,15 +55,24 @@ pub(crate) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
     // A download may take hours, so only a timeout that the user chose limits the whole of it.
     let limit = settings.explicit_command_timeout();
     let limited = limit.map_or(client.clone(), |it| client.with_timeout(it));
+    // The member is asked at the time of the snapshot, and its silence does not use up the limit.
+    let quorum = tokio::spawn(reaches_quorum(settings.clone(), true));
     let saved = tokio::select! {
         biased;
         saved = limited.within_timeout(SNAPSHOT_METHOD, saving) => saved.unwrap_or_else(|error| {
-            failure::log_timeout_details(&error);
-            Err(snapshot_save_error(format!("could not write snapshot: {error}")))
+            Err(refusal_of_stale_data(&error).unwrap_or_else(|| {
+                failure::log_timeout_details(&error);
+                snapshot_save_error(format!("could not write snapshot: {error}"))
+            }))
         }),
         () = stop.wait_for_signal() => Err(snapshot_save_error("interrupted; no snapshot was saved")),
     };
     let version = saved?;
+    if !quorum.await.unwrap_or(true) && !target.is_same_file_as(io::stderr()) {
+        print_stderr(&format!(
+            "Warning: {endpoint} does not reach a quorum, so the snapshot may lack the latest writes."
+        ));
+    }
     let mut text = [b"Snapshot saved at ", name.as_slice(), b"\n"].concat();
     if !version.is_empty() {
         text.extend(format!("Server version {version}\n").bytes());
@@ -88,6 +102,15 @@ async fn most_recent_endpoint(settings: &GlobalSettings) -> Result<String, Comma
 
 fn snapshot_save_error(text: impl Into<String>) -> CommandError {
     CommandError::new(INTERRUPTED, text)
+}
+
+/// A timeout's own text would not say why the member has kept refusing, nor name the remedy.
+fn refusal_of_stale_data(error: &Error) -> Option<CommandError> {
+    let Error::DeadlineExceeded { reason, .. } = error else {
+        return None;
+    };
+    let reason = reason.as_deref()?;
+    Some(snapshot_save_error(&reason[reason.find(STALE_REFUSAL)?..]))
 }
 
 /// Logs download progress to stderr, unless that is a terminal or the snapshot's destination.
@@ -120,8 +143,10 @@ async fn save_to_target(
     }
     let (started, client) = (Instant::now(), &client.for_transfers());
     let snapshot = open_snapshot(settings, client).await;
-    let mut snapshot =
-        snapshot.map_err(|error| failure::client_error_with_code(INTERRUPTED, &error))?;
+    let mut snapshot = snapshot.map_err(|error| {
+        let refusal = refusal_of_stale_data(&error);
+        refusal.unwrap_or_else(|| failure::client_error_with_code(INTERRUPTED, &error))
+    })?;
     let client_logger = [("logger", "client")];
     log_progress(
         target,
