@@ -73,6 +73,7 @@ impl WalThreads {
         done: &Arc<CommandQueue>,
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Self> {
+        executor.watch_current_file();
         let (foreground_jobs, foreground) = channel();
         let (background_jobs, slow) = channel();
         let load = WalLoad::default();

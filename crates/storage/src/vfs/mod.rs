@@ -23,6 +23,7 @@ mod map;
 mod os;
 mod output;
 mod recent_prefetches;
+mod watched;
 
 use std::io;
 use std::path::Path;
@@ -121,6 +122,8 @@ pub trait Vfs: Clone + Send + 'static {
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
     /// Makes a directory's entries durable.
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
+    /// Says that `path` must lead to `file` for as long as that is open; see [`OsVfs::find_replaced_file`].
+    fn watch_file(&self, _path: &Path, _file: &mut Self::File) {}
     /// Returns the space on the directory's file system. Unlimited by default.
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let _ = directory;

@@ -11,6 +11,7 @@ use rustix::fs::{AtFlags, Dir, Mode, OFlags, RawMode, Stat, StatVfs};
 use rustix::io::retry_on_intr;
 
 use super::held::{HOLD_FLAGS, HeldDirectories};
+use super::watched::WatchedFiles;
 #[cfg(target_os = "linux")]
 use super::{DIRECT_BYTES_MIN, direct::DirectWriter, last_block::LastBlock};
 use super::{DiskSpace, FILE_MODE, InodeCounts, MappedFile, OpenMode, Vfs, VfsFile, map};
@@ -33,6 +34,7 @@ pub enum SyncMode {
 pub struct OsVfs {
     sync: SyncMode,
     held: Arc<HeldDirectories>,
+    watched: Arc<WatchedFiles>,
     has_creation_failed: Arc<AtomicBool>,
 }
 
@@ -80,6 +82,40 @@ impl OsVfs {
         self.held.find_swapped()
     }
 
+    /// The path of a [watched](Vfs::watch_file) file that another program has replaced, renamed or deleted.
+    #[must_use]
+    pub fn find_replaced_file(&self) -> Option<PathBuf> {
+        let mut replaced = self.watched.find_replaced(&self.held).into_iter();
+        replaced.next().map(|(path, _)| path)
+    }
+
+    /// Durably copies each such file back to its path. The file that has taken its place gets the suffix `.replaced`. Call
+    /// it after the last write.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn put_replaced_files_back(&self) -> io::Result<()> {
+        for (path, file) in self.watched.find_replaced(&self.held) {
+            let temporary = path.with_added_extension("copy");
+            let mut copy = self.create_file(&temporary)?;
+            // All other access names its offset, so the file's position is still at its start.
+            let copied = io::copy(&mut &*file, &mut copy).and_then(|_| copy.sync_data());
+            copied.inspect_err(|_| _ = self.remove(&temporary))?;
+            if self.exists(&path)? {
+                self.rename(&path, &path.with_added_extension("replaced"))?;
+            }
+            self.rename(&temporary, &path)?;
+            self.sync_directory(path.parent().unwrap_or(Path::new(".")))?;
+        }
+        Ok(())
+    }
+
+    /// Lets go of a path that this handle is about to rename, replace or remove.
+    fn release(&self, path: &Path) {
+        self.watched.release(path);
+        self.held.release(path);
+    }
+
     /// Like [`Vfs::open`], for code that needs the standard library's file. It also opens a directory for reading.
     ///
     /// # Errors
@@ -125,7 +161,7 @@ impl OsVfs {
 
     fn unlink(&self, path: &Path, flags: AtFlags) -> io::Result<()> {
         // A held directory's path may be a link.
-        self.held.release(path);
+        self.release(path);
         let at = self.held.locate_entry(path)?;
         Ok(rustix::fs::unlinkat(at.directory(), at.path, flags)?)
     }
@@ -144,7 +180,8 @@ impl Vfs for OsVfs {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<OsFile> {
         Ok(OsFile {
-            file: self.open_file(path, mode)?,
+            file: Arc::new(self.open_file(path, mode)?),
+            watcher: None,
             sync: self.sync,
             #[cfg(target_os = "linux")]
             direct: DirectWriter::default(),
@@ -189,8 +226,8 @@ impl Vfs for OsVfs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.held.release(from);
-        self.held.release(to);
+        self.release(from);
+        self.release(to);
         let (from, to) = (self.held.locate_entry(from)?, self.held.locate_entry(to)?);
         Ok(rustix::fs::renameat(
             from.directory(),
@@ -217,6 +254,11 @@ impl Vfs for OsVfs {
         }
     }
 
+    fn watch_file(&self, path: &Path, file: &mut OsFile) {
+        self.watched.add(path, &file.file);
+        file.watcher = Some(self.clone());
+    }
+
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let disk = self.stat_file_system(directory)?;
         Ok(DiskSpace {
@@ -241,12 +283,22 @@ impl Vfs for OsVfs {
 /// An open file on the real file system.
 #[derive(Debug)]
 pub struct OsFile {
-    file: File,
+    file: Arc<File>,
+    /// The handle that watches the file's name, if any.
+    watcher: Option<OsVfs>,
     sync: SyncMode,
     #[cfg(target_os = "linux")]
     direct: DirectWriter,
     #[cfg(target_os = "linux")]
     last_block: LastBlock,
+}
+
+impl Drop for OsFile {
+    fn drop(&mut self) {
+        if let Some(vfs) = &self.watcher {
+            vfs.watched.close(&vfs.held, &self.file);
+        }
+    }
 }
 
 impl VfsFile for OsFile {
@@ -629,7 +681,7 @@ pub(super) mod tests {
                 file.append_through(offset, &buffer).unwrap();
                 offset += length as u64;
             }
-            file.direct
+            std::mem::take(&mut file.direct)
         });
         assert!(!aligned.has_copied());
         assert_ne!(misaligned.has_copied(), misaligned.is_unsupported());

@@ -90,6 +90,13 @@ impl<V: Vfs> WalExecutor<V> {
         }
     }
 
+    /// Has the file system [watch](Vfs::watch_file) the name of the current file. Each rotation does so for the next.
+    pub fn watch_current_file(&mut self) {
+        let (name, file) = &mut self.current;
+        let path = self.directory.join(name.to_string());
+        self.vfs.watch_file(&path, file);
+    }
+
     /// Returns the write counters.
     #[must_use]
     pub fn counters(&self) -> WalCounters {
@@ -157,6 +164,7 @@ impl<V: Vfs> WalExecutor<V> {
             .rename(&temp_path, &final_path)
             .map_err(WalError::during(&final_path, "renaming the next WAL file"))?;
         self.current = (next, file);
+        self.watch_current_file();
         self.counts.bytes_written += head.len() as u64;
         self.counts.rotations += 1;
         Ok(())

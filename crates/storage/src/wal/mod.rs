@@ -391,7 +391,11 @@ fn assemble_open_wal<V: Vfs>(
 }
 
 /// Lists the WAL files, oldest first. The result is never empty.
-fn list_wal_files(vfs: &impl Vfs, directory: &Path) -> Result<Vec<WalFileName>, WalError> {
+///
+/// # Errors
+///
+/// [`WalError::Missing`], [`WalError::SequenceGap`], [`WalError::Disk`].
+pub fn list_wal_files(vfs: &impl Vfs, directory: &Path) -> Result<Vec<WalFileName>, WalError> {
     let missing = || WalError::Missing {
         directory: directory.to_owned(),
     };
