@@ -108,6 +108,13 @@ groups:
           severity: info
         annotations:
           summary: "{{ $labels.instance }} added itself to the cluster."
+      - alert: KvorumDataDefect
+        expr: max without (kind) (kvorum_data_defect or kvorum_digest_diverged_index) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has data that is damaged or differs from a peer's; run etcdctl doctor."
       - alert: KvorumMemberRepaired
         expr: time() - kvorum_repair_last_timestamp_seconds < 3600
         for: 0s

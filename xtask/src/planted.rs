@@ -15,6 +15,7 @@ use crate::root;
 
 mod backup_bugs;
 mod bugs;
+mod hash_bugs;
 mod history_bugs;
 mod priority_bugs;
 mod raft_bugs;
@@ -66,6 +67,7 @@ fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
         raft_bugs::BUGS,
         priority_bugs::BUGS,
         time_bugs::BUGS,
+        hash_bugs::BUGS,
         start_bugs::BUGS,
         shortage_bugs::BUGS,
     ]

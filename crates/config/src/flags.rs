@@ -583,7 +583,7 @@ pub(super) static SECTIONS: &[(&str, &[ServerFlag])] = &[
         flag("kvorum-scrub-pause",
             Duration(|c| &mut c.kvorum_scrub_pause),
             "1h0m0s", Works,
-            "Pause between scrubs, which check all checkpoint files for corruption (0 to disable)."),
+            "Pause between scrubs, which check all checkpoint files for corruption (0 disables them, and the default comparison of hashes)."),
     ]),
     ("General", &[
         flag("config-file", Path(|c| &mut c.config_file), "", Works,

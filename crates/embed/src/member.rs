@@ -85,6 +85,7 @@ pub(crate) fn bootstrap_and_start_member(
             strict_reconfig_check: config.strict_reconfig_check,
             learners_max: usize::try_from(config.max_learners).unwrap_or(usize::MAX),
             compares_digests: config.kvorum_digest,
+            compares_hashes: !config.kvorum_scrub_pause.to_duration().is_zero(),
             serves_as_learner: config.kvorum_serve_as_learner,
             starts_on_trial: trial.is_some(),
             unhealthy_during_defrag: config

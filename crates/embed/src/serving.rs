@@ -112,11 +112,14 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
         anyhow::Ok(reason)
     });
     let error = threads.panic_error();
-    if let Some((error, defects)) = error.zip(defects) {
-        defects.record_panic(error);
-    }
-    // A panic or a swapped directory is the cause of whatever else went wrong.
-    let outcome = match threads.failure() {
+    let damage = (error.zip(defects)).and_then(|(error, defects)| defects.record_panic(error));
+    // The WAL has had its last write by now.
+    let replaced = directory
+        .as_ref()
+        .and_then(DataDirectory::put_wal_files_back);
+    // A panic, a swapped directory or a replaced file is the cause of whatever else went wrong.
+    let explained = replaced.or(damage.map(|it| it.to_string()));
+    let outcome = match explained.or(threads.failure()) {
         Some(text) => Err(
             match error.and_then(|it| it.downcast_ref::<SwappedDirectory>()) {
                 Some(swapped) => swapped.clone().into(),

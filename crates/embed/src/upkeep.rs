@@ -73,12 +73,7 @@ fn spawn_version_and_corruption_monitors(
     if config.kvorum_repair && config.peer_tls.trusted_ca_file.is_empty() {
         tokio::spawn(PeerPortGuard::new(config).warn_if_repairs_are_refused(member.clone()));
     }
-    if config.kvorum_digest || member.has_diverged() {
-        tokio::spawn(corruption::compare_digests_until_stopped(
-            member.clone(),
-            defects,
-        ));
-    }
+    tokio::spawn(corruption::watch_for_divergence(member.clone(), defects));
 }
 
 /// Runs the startup defragmentation and corruption check before a member serves clients. `has_restarted` is false

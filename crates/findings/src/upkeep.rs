@@ -29,6 +29,9 @@ pub struct Upkeep {
     pub(crate) backup_failure: Option<BackupFailure>,
     pub(crate) backup_loss_age: Option<f64>,
     pub(crate) kept_backup_chains: usize,
+    pub(crate) has_diverged: bool,
+    /// The kinds of `kvorum_data_defect` that the member has.
+    pub(crate) data_defects: Vec<String>,
     pub(crate) damage_repair_age: Option<f64>,
     pub(crate) divergence_repair_age: Option<f64>,
     pub(crate) recovery_age: Option<f64>,
@@ -197,6 +200,11 @@ impl Upkeep {
             backup_failure: BackupFailure::from_metrics(page),
             backup_loss_age: since("kvorum_backup_loss_timestamp_seconds"),
             kept_backup_chains: positive("kvorum_backup_kept_chains").unwrap_or(0.0) as usize,
+            has_diverged: positive("kvorum_digest_diverged_index").is_some(),
+            data_defects: (page.series("kvorum_data_defect", ["kind"]))
+                .filter(|(_, value)| *value > 0.0)
+                .map(|([kind], _)| kind.to_owned())
+                .collect(),
             damage_repair_age: repair("damage"),
             divergence_repair_age: repair("divergence"),
             recovery_age: since("kvorum_recovery_last_timestamp_seconds"),
@@ -244,6 +252,7 @@ mod tests {
             (&metrics.backup_other_clusters_chains, 30.0),
             (&metrics.backup_loss_time, 8.0),
             (&metrics.backup_kept_chains, 9.0),
+            (&metrics.diverged_index, 31.0),
             (&metrics.recovery_last, 10.0),
             (&metrics.other_history_time, 11.0),
             (&metrics.priority_move_time, 22.0),
@@ -267,6 +276,8 @@ mod tests {
             (&metrics.prefix_quota_used, &["/a", "keys"], 15.0),
             (&metrics.prefix_quota_limit, &["/a", "keys"], 16.0),
             (&metrics.backup_failing, &["denied", "log"], 17.0),
+            (&metrics.data_defect, &["differs"], 1.0),
+            (&metrics.data_defect, &["missing"], 0.0),
             (&metrics.repair_last, &["damage"], 18.0),
             (&metrics.repair_last, &["divergence"], 19.0),
             (&metrics.admission_time, &["replaced"], 20.0),
@@ -312,6 +323,8 @@ mod tests {
             }),
             backup_loss_age: Some(92.0),
             kept_backup_chains: 9,
+            has_diverged: true,
+            data_defects: vec!["differs".to_owned()],
             damage_repair_age: Some(82.0),
             divergence_repair_age: Some(81.0),
             recovery_age: Some(90.0),

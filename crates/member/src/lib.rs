@@ -17,6 +17,7 @@ pub mod core;
 pub mod disk_space;
 pub mod divergence;
 pub mod history;
+pub mod known_divergence;
 pub mod lease;
 mod legacy_v2;
 pub mod official;

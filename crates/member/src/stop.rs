@@ -1,9 +1,17 @@
 //! Why a running member has to stop. The type of the cause decides what its next start does, and never the text.
 
+use std::fmt;
+
 use kvorum_storage::checkpoint::CheckpointFileError;
 use kvorum_storage::segment::SegmentDamage;
 
 use crate::consensus::DataDirMismatch;
+
+/// What to do about a damaged checkpoint that has stopped a running member.
+const DAMAGE_REMEDY: &str = "check the disk, and start the member again to repair it from a peer; a member without \
+     peers has to be restored from a snapshot or backup";
+/// What to do about a checkpoint that no peer has repaired.
+pub(crate) const UNREPAIRED_REMEDY: &str = "check the disk, and replace the member, or restore it from a snapshot or backup if it has no peers";
 
 /// The reasons for a stop that the next start may be able to cure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +56,16 @@ pub struct FatalError {
     pub cause: Option<StopCause>,
     /// The message for the operator.
     pub reason: String,
+}
+
+impl fmt::Display for FatalError {
+    /// Adds the remedy, which is the same whichever part of the member has come upon the damage.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.cause {
+            Some(StopCause::Damage(_)) => write!(f, "{}; {DAMAGE_REMEDY}", self.reason),
+            _ => f.write_str(&self.reason),
+        }
+    }
 }
 
 impl From<String> for FatalError {

@@ -178,22 +178,49 @@ impl HashKvBuilder {
     }
 }
 
-/// Finishes a hash that already covers all records below `next`.
-pub(crate) fn hash_remaining_records(
-    mut hasher: HashKvBuilder,
-    next: Revision,
-    index: &KeyIndex,
-    log: &RecordLog,
-) -> Result<HashKv, SegmentDamage> {
-    let end = Revision::end_of(hasher.revision);
-    for record in log.iter_from(next) {
-        let record = record?;
-        if record.mod_revision() > end {
-            break;
+/// Computes a view's HashKV in steps, so that the caller can pace the reading; see [`crate::View::scan_hash_kv`].
+pub struct HashKvScan<'a> {
+    progress: HashProgress,
+    index: &'a KeyIndex,
+    log: &'a RecordLog,
+}
+
+impl<'a> HashKvScan<'a> {
+    pub(crate) fn new(progress: HashProgress, index: &'a KeyIndex, log: &'a RecordLog) -> Self {
+        Self {
+            progress,
+            index,
+            log,
         }
-        hasher.add_record(&record, index);
     }
-    Ok(hasher.finish())
+
+    /// Reads about `budget_bytes` more of the records, and at least one. Returns the hash once it is complete.
+    ///
+    /// # Errors
+    ///
+    /// [`SegmentDamage`] if a segment is corrupt.
+    pub fn step(&mut self, budget_bytes: usize) -> Result<Option<HashKv>, SegmentDamage> {
+        let (hasher, next) = match &mut self.progress {
+            HashProgress::Finished(hash) => return Ok(Some(*hash)),
+            HashProgress::Pending { hasher, next } => (hasher, next),
+        };
+        let (end, mut bytes) = (Revision::end_of(hasher.revision), 0);
+        for record in self.log.iter_from(*next) {
+            let record = record?;
+            if record.mod_revision() > end {
+                break;
+            }
+            if bytes > budget_bytes {
+                *next = record.mod_revision();
+                return Ok(None);
+            }
+            bytes += record.storage_encoding().len();
+            hasher.add_record(&record, self.index);
+        }
+        let hash = hasher.clone().finish();
+        self.progress = HashProgress::Finished(hash);
+        Ok(Some(hash))
+    }
 }
 
 /// A segment's contribution to HashKV, independent of the records around it.
@@ -253,23 +280,23 @@ pub(crate) fn revision_key(Revision { main, sub }: Revision, tombstone: bool) ->
 
 /// The hashes of the last compactions, revisions ascending.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RecentCompactionHashes(Arc<VecDeque<CompactionHash>>);
+pub(crate) struct RecentCompactionHashes(Arc<VecDeque<HashProgress>>);
 
 #[derive(Clone, Debug)]
-enum CompactionHash {
+pub(crate) enum HashProgress {
     Finished(HashKv),
-    /// The compaction is still running and has hashed all records below `next`.
+    /// All records below `next` have been hashed.
     Pending {
         hasher: HashKvBuilder,
         next: Revision,
     },
 }
 
-impl CompactionHash {
+impl HashProgress {
     fn revision(&self) -> i64 {
         match self {
-            CompactionHash::Finished(hash) => hash.revision,
-            CompactionHash::Pending { hasher, .. } => hasher.revision,
+            HashProgress::Finished(hash) => hash.revision,
+            HashProgress::Pending { hasher, .. } => hasher.revision,
         }
     }
 }
@@ -277,7 +304,7 @@ impl CompactionHash {
 impl RecentCompactionHashes {
     pub(crate) fn add_pending(&mut self, hasher: HashKvBuilder) {
         let hashes = Arc::make_mut(&mut self.0);
-        hashes.push_back(CompactionHash::Pending {
+        hashes.push_back(HashProgress::Pending {
             hasher,
             next: Revision::default(),
         });
@@ -287,17 +314,17 @@ impl RecentCompactionHashes {
     }
 
     pub(crate) fn record_progress(&mut self, hasher: &HashKvBuilder, next: Revision) {
-        self.update_entry(CompactionHash::Pending {
+        self.update_entry(HashProgress::Pending {
             hasher: hasher.clone(),
             next,
         });
     }
 
     pub(crate) fn record_finished(&mut self, hash: HashKv) {
-        self.update_entry(CompactionHash::Finished(hash));
+        self.update_entry(HashProgress::Finished(hash));
     }
 
-    fn update_entry(&mut self, updated: CompactionHash) {
+    fn update_entry(&mut self, updated: HashProgress) {
         let hashes = Arc::make_mut(&mut self.0);
         // This compaction's hash may have been evicted from the list if many compactions are queued.
         if let Some(kept) = hashes
@@ -308,38 +335,22 @@ impl RecentCompactionHashes {
         }
     }
 
-    /// Returns the hash of the compaction at exactly `revision`. `index` and `log` must come from the same
-    /// view as this list.
-    ///
-    /// # Errors
-    ///
-    /// [`SegmentDamage`] if a segment is corrupt.
-    pub(crate) fn hash_at_revision(
-        &self,
-        revision: i64,
-        index: &KeyIndex,
-        log: &RecordLog,
-    ) -> Result<Option<HashKv>, SegmentDamage> {
+    /// Returns how far the compaction at exactly `revision` has come with its hash.
+    pub(crate) fn progress_at_revision(&self, revision: i64) -> Option<HashProgress> {
         let kept = self.0.iter().find(|kept| kept.revision() == revision);
-        kept.map(|kept| match kept {
-            CompactionHash::Finished(hash) => Ok(*hash),
-            CompactionHash::Pending { hasher, next } => {
-                hash_remaining_records(hasher.clone(), *next, index, log)
-            }
-        })
-        .transpose()
+        kept.cloned()
     }
 
     pub(crate) fn finished_hashes(&self) -> Vec<HashKv> {
         let known = self.0.iter().filter_map(|kept| match kept {
-            CompactionHash::Finished(hash) => Some(*hash),
-            CompactionHash::Pending { .. } => None,
+            HashProgress::Finished(hash) => Some(*hash),
+            HashProgress::Pending { .. } => None,
         });
         known.collect()
     }
 
     pub(crate) fn from_finished_hashes(hashes: &[HashKv]) -> Self {
-        let kept = hashes.iter().map(|hash| CompactionHash::Finished(*hash));
+        let kept = hashes.iter().map(|hash| HashProgress::Finished(*hash));
         RecentCompactionHashes(Arc::new(kept.collect()))
     }
 }

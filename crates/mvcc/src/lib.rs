@@ -86,7 +86,7 @@ pub use counts::StoreCounters;
 pub use creation_order::CreationOrder;
 pub use error::StoreReadError;
 pub use event::{BATCH_EVENTS_MAX, EventBatch, KeyEvent};
-pub use hash::{HASHES_KEPT_MAX, HashKv};
+pub use hash::{HASHES_KEPT_MAX, HashKv, HashKvScan};
 pub use image::{SegmentCompactionHash, StoreImage, StoreRestoreError};
 pub use import::RecordImportError;
 pub use interval::{Interval, IntervalEnd};

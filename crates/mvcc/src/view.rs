@@ -11,7 +11,7 @@
 use kvorum_storage::segment::SegmentDamage;
 
 use crate::btree::KeyRef;
-use crate::hash::{HashKvBuilder, RecentCompactionHashes, hash_remaining_records};
+use crate::hash::{HashKvBuilder, HashKvScan, HashProgress, RecentCompactionHashes};
 use crate::index::KeyIndex;
 use crate::record::RecordSummary;
 use crate::record_log::{LengthOrSummary, RecordLog};
@@ -395,24 +395,31 @@ impl View {
     /// [`StoreReadError`] when the revision is below the compacted or above the current one, or a file
     /// is damaged.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, StoreReadError> {
-        if let Some(kept) =
-            self.compaction_hashes
-                .hash_at_revision(revision, &self.index, &self.log)?
-        {
-            return Ok(kept);
-        }
-        // HashKV uses a negative revision as is, and then covers no records.
-        // Source: etcd v3.7.1, `server/storage/mvcc/kvstore.go` (`hashByRev`).
-        let revision = match revision {
-            ..0 => revision,
-            _ => self.resolve_read_revision(revision)?,
+        let hash = self.scan_hash_kv(revision)?.step(usize::MAX)?;
+        Ok(hash.expect("a step without a limit reads all records"))
+    }
+
+    /// Like [`Self::hash_kv`], in steps.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreReadError`] when the revision is below the compacted or above the current one.
+    pub fn scan_hash_kv(&self, revision: i64) -> Result<HashKvScan<'_>, StoreReadError> {
+        let progress = match self.compaction_hashes.progress_at_revision(revision) {
+            Some(kept) => kept,
+            None => {
+                // HashKV uses a negative revision as is, and then covers no records.
+                // Source: etcd v3.7.1, `server/storage/mvcc/kvstore.go` (`hashByRev`).
+                let revision = match revision {
+                    ..0 => revision,
+                    _ => self.resolve_read_revision(revision)?,
+                };
+                HashProgress::Pending {
+                    hasher: HashKvBuilder::new(revision, self.compacted, false),
+                    next: Revision::default(),
+                }
+            }
         };
-        let hasher = HashKvBuilder::new(revision, self.compacted, false);
-        Ok(hash_remaining_records(
-            hasher,
-            Revision::default(),
-            &self.index,
-            &self.log,
-        )?)
+        Ok(HashKvScan::new(progress, &self.index, &self.log))
     }
 }

@@ -58,6 +58,8 @@ pub struct MemberSettings {
     pub serves_v2: bool,
     /// Whether peers get the digests of applied entries (`--kvorum-digest`).
     pub compares_digests: bool,
+    /// Whether the member reads its keys for the default comparison of hashes (`--kvorum-scrub-pause` is not 0).
+    pub compares_hashes: bool,
     /// Whether the member is meant to stay a learner (`--kvorum-serve-as-learner`).
     pub serves_as_learner: bool,
     /// Whether the member is on trial until it is promoted.
@@ -92,11 +94,14 @@ struct MemberHandleInner {
     prefix_quotas: SharedPrefixQuotas,
     diverged: AtomicBool,
     has_dispute: AtomicBool,
+    /// The peers that have another hash, while no majority confirms this member's.
+    disputing_peers: kvorum_threads::Mutex<Vec<MemberId>>,
     trial_mismatch: OnceLock<i64>,
     is_joining: AtomicBool,
     state_sender: Arc<Semaphore>,
     memory: MemoryGate,
     hash_threads: Arc<Semaphore>,
+    background_hash_threads: Arc<Semaphore>,
     range_histograms: measure::RangeHistograms,
 }
 
@@ -134,11 +139,13 @@ impl MemberHandle {
             prefix_quotas: SharedPrefixQuotas::default(),
             diverged: AtomicBool::new(false),
             has_dispute: AtomicBool::new(false),
+            disputing_peers: kvorum_threads::Mutex::default(),
             trial_mismatch: OnceLock::new(),
             is_joining: AtomicBool::new(false),
             state_sender: Arc::new(Semaphore::new(1)),
             memory,
             hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
+            background_hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
             range_histograms: measure::RangeHistograms::default(),
         }))
     }

@@ -24,6 +24,7 @@ use crate::bootstrap::BootstrappedMember;
 use crate::cluster::keep_alives;
 use crate::commands::command_queue::CommandQueue;
 use crate::disk::checkpoint_threads::CheckpointThreads;
+use crate::disk::file_check::FileCheck;
 use crate::disk::scrub::Scrubber;
 use crate::disk::wal_threads::WalThreads;
 use crate::driver::core_driver::SharedCoreDriver;
@@ -162,6 +163,7 @@ impl RunningMember {
                 directory: CheckpointDir::new(files.vfs.clone(), state_path.clone()),
                 latency: latency.clone(),
                 interval: options.scrub_pause,
+                files: FileCheck::new(files.clone()),
             };
             scrubber.start()?;
         }

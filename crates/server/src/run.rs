@@ -98,9 +98,7 @@ fn report_exit(config: &config::Config, outcome: anyhow::Result<ExitReason>) -> 
             systemd::show_removal();
             return ExitCode::SUCCESS;
         }
-        Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => {
-            ("the member stopped after a fatal error", reason)
-        }
+        Ok(ExitReason::Stopped(StopReason::Fatal(reason))) => (crate::damage::FATAL_STOP, reason),
         Err(error) => match describe_directory_failure(config, &*error) {
             Some(text) => ("cannot use the data directory", text),
             None if error.is::<UnusableSetting>() => (

@@ -162,6 +162,7 @@ const CLOCK: Cause = &[
 
 /// A member's files were damaged.
 pub const DAMAGE: Cause = &[
+    "a file that this member needs for its next start has been deleted",
     "cannot open the checkpoint",
     "cannot repair this member's data from a peer",
     "cannot send this member's state to a peer",
@@ -203,6 +204,7 @@ pub const DIVERGENCE: Cause = &[
     "this member has diverged and was not repaired",
     "this member's state has diverged from the majority",
     "this member's data differs from the voters'",
+    "this member's keys have another hash than a peer's",
 ];
 
 /// Members of different clusters or histories reach each other, or one runs on an old copy of its data.

@@ -264,10 +264,79 @@ fn reading_corrupt_value_stops_the_server() {
         };
         assert_eq!(read("key-1.", "").expect("an intact value").count, 1);
         assert!(read(key, range_end).is_err(), "{key} to {range_end}");
-        assert!(!server.wait_exit().0.success());
+        assert_eq!(server.wait_exit().0.code(), Some(1));
         let log = server.log_lines().join("\n");
         assert!(log.contains(&file_name(&segment)), "{log}");
+        assert!(log.contains(REMEDY) && !log.contains("stacktrace"), "{log}");
     }
+}
+
+const REMEDY: &str = "from a snapshot or backup";
+
+fn wait_for_defect(server: &SingleMemberServer, kind: &str, value: f64) {
+    let name = format!("kvorum_data_defect{{kind=\"{kind}\"}}");
+    wait_until(&name, || {
+        let page = get(server.port(), "/metrics").expect("the member runs");
+        parse_metric_samples(&page.body).get(&name) == Some(&value)
+    });
+}
+
+/// Guards against a member that looks healthy after each restart, until the next read of the damaged value.
+#[test]
+fn member_that_starts_with_unrepaired_damage_says_so() {
+    warnings::allow(causes::DAMAGE);
+    let mut server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    put_keys(&server, 1);
+    server.kill();
+    let state = server.data_directory().join("member/state");
+    fs::write(state.join("damaged"), "").expect("a writable directory");
+    for _ in 0..2 {
+        server.restart();
+        wait_for_defect(&server, "damaged", 1.0);
+    }
+}
+
+#[test]
+fn scrub_that_finds_no_damage_ends_the_report_of_it() {
+    let server = start_with_scrubbed_checkpoint();
+    let marker = server
+        .data_directory()
+        .join("member/state/damage-unrepaired");
+    fs::write(&marker, "").expect("a writable directory");
+    wait_until("a clean scrub", || !marker.exists());
+    wait_for_defect(&server, "damaged", 0.0);
+}
+
+#[test]
+fn deleted_segment_is_reported_while_the_member_still_has_its_data() {
+    warnings::allow(causes::DAMAGE);
+    // A single checkpoint leaves nothing to merge.
+    let flags = [
+        "--snapshot-count=60",
+        FLAGS[1],
+        "--kvorum-scrub-pause=100ms",
+    ];
+    let mut server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
+    put_keys(&server, 100);
+    wait_until("checkpoint", || {
+        !state_files_with_suffix(&server, "manifest").is_empty()
+    });
+    wait_for_defect(&server, "missing", 0.0);
+    fs::remove_file(segments_in_manifest(&server).remove(0)).expect("a segment");
+    wait_for_defect(&server, "missing", 1.0);
+    let request = RangeRequest {
+        key: "key-0.".into(),
+        ..RangeRequest::default()
+    };
+    let read = call::<RangeResponse>(&server, "Range", &request);
+    assert_eq!(read.expect("the mapping is intact").count, 1);
+    server.kill();
+    warnings::allow(causes::EXIT);
+    let mut start = server.launch_command(server.port());
+    let refused = run_to_completion(&mut start, "", Duration::from_secs(120));
+    assert!(refused.stderr.contains(REMEDY), "{refused:?}");
 }
 
 fn overwrite_and_compact(server: &SingleMemberServer, key: u32) -> Result<(), RawGrpcError> {

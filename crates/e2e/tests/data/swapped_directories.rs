@@ -1,4 +1,5 @@
-//! Another directory takes the place of one that a member is using, by mount or by rename.
+//! Another directory takes the place of one that a member is using, by mount or by rename, or another file that of
+//! its WAL file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -172,6 +173,45 @@ fn member_stops_and_leaves_a_late_volume_unchanged() {
 #[test]
 fn member_stops_and_leaves_a_directory_moved_into_its_place_unchanged() {
     check_swap_under_load(Swap::Rename);
+}
+
+/// The member went on writing to a file without a name, and lost those writes at its next start.
+#[test]
+fn member_stops_and_keeps_its_writes_when_its_wal_file_is_replaced_or_deleted() {
+    let replace: fn(&Path) = |file| {
+        let copy = file.with_extension("rsync");
+        fs::copy(file, &copy).expect("a WAL file");
+        fs::rename(copy, file).expect("a writable directory");
+    };
+    let delete: fn(&Path) = |file| fs::remove_file(file).expect("a WAL file");
+    for (directory, flags, fault, is_stopped_at_once) in [
+        ("n0/member/wal", [].as_slice(), replace, false),
+        ("n0/member/wal", &[], replace, true),
+        ("log", &["--wal-dir=log"], delete, false),
+    ] {
+        warnings::allow(causes::EXIT);
+        let mut cluster = TestCluster::new_unstarted(&[Kvorum], flags).expect("Kvorum is built");
+        cluster.restart(0);
+        let early = put_keys(&cluster, 20).expect("the member serves");
+        let name = "0000000000000000-0000000000000000.wal";
+        fault(&cluster.folder().join(directory).join(name));
+        let count = if is_stopped_at_once { 1 } else { 20_000 };
+        let acknowledged = put_keys(&cluster, count).unwrap_or(early);
+        if is_stopped_at_once {
+            run(Command::new("kill").arg(cluster.pid(0).to_string()));
+        }
+        assert_eq!(cluster.wait_exit(0).0.code(), Some(1));
+        let last = cluster.log_lines(0).pop().expect("a log");
+        assert!(
+            last.contains(name) && last.contains("has put its own file back"),
+            "{last}"
+        );
+        cluster.restart(0);
+        assert!(
+            put_keys(&cluster, 1) > Some(acknowledged),
+            "{directory}: a write is lost"
+        );
+    }
 }
 
 /// It would otherwise join under a new ID, and so retire the member on the volume.

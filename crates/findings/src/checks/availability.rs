@@ -56,8 +56,9 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
     let remedy = text!(
         "Start the missing members or repair the network, which loses nothing. If one runs, its log says what it waits \
          for, such as a restore. Only if they are gone for good, stop a survivor and run it with {flag}. \
-         With Kvorum's package, use `etcdutl deploy --recover NAME` for that.",
-        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。若使用 Kvorum 的软件包，请改用 `etcdutl deploy --recover NAME`。"
+         With Kvorum's package, use `etcdutl deploy --recover NAME` for that. \
+         `etcdctl snapshot save --allow-stale FILE` saves a survivor's data first.",
+        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。若使用 Kvorum 的软件包，请改用 `etcdutl deploy --recover NAME`。可先用 `etcdctl snapshot save --allow-stale FILE` 保存幸存成员的数据。"
     );
     Some(Finding::new(Fail, summary, remedy))
 }
@@ -88,7 +89,67 @@ pub(super) fn electing(cluster: &ClusterFacts) -> Option<Finding> {
 
 pub(super) fn corrupt(cluster: &ClusterFacts) -> Vec<Finding> {
     let members = cluster.corrupt.iter().map(|id| cluster.member(*id));
-    members.map(describe_corruption).collect()
+    let mut findings = Vec::from_iter(members.map(describe_corruption));
+    // An alarm says more than the members' own reports.
+    for member in cluster
+        .members
+        .iter()
+        .filter(|_| cluster.corrupt.is_empty())
+    {
+        let Some(upkeep) = member.upkeep() else {
+            continue;
+        };
+        if upkeep.has_diverged && member.trial().is_none() {
+            findings.push(describe_divergence(member));
+        }
+        let defects = upkeep.data_defects.iter();
+        findings.extend(defects.filter_map(|kind| describe_defect(member, kind)));
+    }
+    findings
+}
+
+/// `kind` is the label of `kvorum_data_defect`.
+fn describe_defect(member: &MemberFacts, kind: &str) -> Option<Finding> {
+    let finding = match kind {
+        "differs" => {
+            let summary = text!(
+                "The keys of {member} have another hash than those of a peer.",
+                "{member} 的键的哈希值与某个成员不同。"
+            );
+            let remedy = text!(
+                "Start any missing members, so that a majority can decide. Compare the hashes, and replace a wrong member \
+                 that does not repair itself:",
+                "请启动缺失的成员，以便由多数成员判定。比较哈希值，并替换未自动修复的错误成员："
+            );
+            Finding::new(Fail, summary, remedy).with_command("endpoint hashkv --cluster")
+        }
+        "damaged" => {
+            let summary = text!(
+                "{member} runs on damaged data, and stops again when it reads that.",
+                "{member} 正在使用已损坏的数据运行，读到损坏处时将再次停止。"
+            );
+            let remedy = text!(
+                "Check its disk. Replace it, or restore it from a snapshot or backup if it has no peers. If you have put \
+                 intact files back, delete member/state/damage-unrepaired.",
+                "请检查其磁盘并替换该成员；若没有其他成员，请从快照或备份恢复。如已放回完好的文件，请删除 member/state/damage-unrepaired。"
+            );
+            Finding::new(Fail, summary, remedy)
+        }
+        "missing" => {
+            let summary = text!(
+                "A file that {member} needs for its next start has been deleted.",
+                "{member} 下次启动所需的文件已被删除。"
+            );
+            let remedy = text!(
+                "Its log names the file. If it has no peers, save a snapshot while it runs, and restore that. Otherwise \
+                 restart it, and replace it unless it repairs itself.",
+                "其日志给出了文件名。若没有其他成员，请在它运行期间保存快照并据此恢复；否则请重启它，若未自动修复则替换它。"
+            );
+            Finding::new(Fail, summary, remedy)
+        }
+        _ => return None,
+    };
+    Some(finding.about(member))
 }
 
 fn describe_corruption(member: Option<&MemberFacts>) -> Finding {
@@ -102,6 +163,10 @@ fn describe_corruption(member: Option<&MemberFacts>) -> Finding {
             .with_command("endpoint hashkv --cluster")
             .with_command("alarm disarm");
     };
+    describe_divergence(member).with_command("alarm disarm")
+}
+
+fn describe_divergence(member: &MemberFacts) -> Finding {
     let summary = text!(
         "The data of {member} differ from the others'.",
         "{member} 的数据与其他成员不一致。"
@@ -118,7 +183,6 @@ fn describe_corruption(member: Option<&MemberFacts>) -> Finding {
         .with_health(Health::Corrupt)
         .with_command(format!("member remove {}", member.id.0))
         .with_command(format!("member add {name} --peer-urls {urls}"))
-        .with_command("alarm disarm")
 }
 
 /// Returns `word` if it is safe to paste into a shell.

@@ -24,8 +24,14 @@ pub enum BackendError {
     #[error(transparent)]
     Write(#[from] BoltWriteError),
     /// A segment is corrupt. The process must stop.
-    #[error(transparent)]
-    Damaged(#[from] SegmentDamage),
+    #[error("{0}; check the disk, and use the data of another member, a snapshot or a backup")]
+    Damaged(SegmentDamage),
+}
+
+impl From<SegmentDamage> for BackendError {
+    fn from(damage: SegmentDamage) -> Self {
+        Self::Damaged(damage)
+    }
 }
 
 /// The first pass of a database export, which computes the page layout and file size.

@@ -110,7 +110,8 @@ impl DigestHistory {
         Some(SpanDigest { span, sums })
     }
 
-    pub(super) fn applied_index_at_load(&self) -> LogIndex {
+    /// The applied index of the checkpoint or snapshot that the state was loaded from.
+    pub fn applied_index_at_load(&self) -> LogIndex {
         self.origin
     }
 

@@ -228,6 +228,9 @@ pub enum ConversionError {
         /// Why the export failed.
         error: crate::backend::BackendError,
     },
+    /// The member's data is known to be wrong.
+    #[error(transparent)]
+    Diverged(#[from] crate::known_divergence::KnownDivergence),
     /// Kvorum's checkpoint files cannot be read or written.
     #[error(transparent)]
     State(#[from] CheckpointFileError),

@@ -19,6 +19,7 @@ use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
 use crate::history::HistoryFiles;
+use crate::known_divergence::KnownDivergence;
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -52,13 +53,18 @@ pub struct MigrationReport {
 ///
 /// [`ConversionError`].
 pub fn migrate_to_etcd<V: Vfs>(
-    HistoryFiles { vfs, member, wal }: &HistoryFiles<V>,
+    files: &HistoryFiles<V>,
     version: Version,
 ) -> Result<MigrationReport, ConversionError> {
+    let HistoryFiles { vfs, member, wal } = files;
     clean_up_interrupted_conversion(vfs, member)?;
     let mut opened = wal::open(vfs, wal, wal::WalOptions::default())?;
     let local = offline_identity(opened.recovered.metadata.node);
     let state = member.join(STATE);
+    let divergence = KnownDivergence::find(files, local.member);
+    if let Some(divergence) = divergence.map_err(ConversionError::wrap_io_error(&state, "list"))? {
+        return Err(divergence.into());
+    }
     let directory = CheckpointDir::new(vfs.clone(), state.clone());
     let recovered = wal::RecoveredRaftState {
         entries: std::mem::take(&mut opened.recovered.entries),

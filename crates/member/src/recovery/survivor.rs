@@ -20,11 +20,11 @@ use crate::checkpoint::{
 };
 use crate::cluster::{ClusterMember, Membership, PeerMemberList};
 use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp, Relation};
+use crate::known_divergence::KnownDivergence;
 use crate::official::{
     ConversionError, OFFLINE_IDENTITY, exists, is_unused_and_empty, list_if_present, read_history,
     remove_file, sync_wal,
 };
-use crate::repair::{Defect, RepairRecords};
 use crate::rescue::{ForceNewClusterError, Learners, plan_single_member};
 
 /// Without a usable clock, a recovery skips at least this many revisions, which the lost members may have given to clients.
@@ -54,11 +54,8 @@ pub enum RecoveryError {
     #[error(transparent)]
     Membership(#[from] ForceNewClusterError),
     /// The member's data is known to be wrong.
-    #[error(
-        "this member's data diverged from the majority at log index {0}; recover from another \
-         member, or delete member/state/diverged-{0} to accept its data"
-    )]
-    Diverged(LogIndex),
+    #[error(transparent)]
+    Diverged(KnownDivergence),
     /// A log entry cannot be applied.
     #[error("cannot apply the log: {0}")]
     Entry(String),
@@ -134,9 +131,10 @@ impl Survivor {
     ) -> Result<Self, RecoveryError> {
         let (vfs, directory) = (&files.vfs, files.state_directory());
         let history = read_history(files, &log)?;
-        if let Some(Defect::Divergence(index)) = RepairRecords::read(vfs, directory.path())?.defect
-        {
-            return Err(RecoveryError::Diverged(index));
+        let divergence = KnownDivergence::find(files, log.metadata.node);
+        let unlisted = ConversionError::wrap_io_error(directory.path(), "list");
+        if let Some(divergence) = divergence.map_err(unlisted)? {
+            return Err(RecoveryError::Diverged(divergence));
         }
         if is_unused_and_empty(files) {
             return Err(RecoveryError::NoData);

@@ -29,7 +29,8 @@ pub use offer::{StateOffer, StateRefusal, StateRequest, offer_state};
 pub(crate) use plan::known_peers;
 pub use plan::{RepairPlan, is_repairable};
 pub use records::{
-    COPY_MARKER, DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords, create_marker,
+    COPY_MARKER, DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords, UNREPAIRED_MARKER,
+    create_marker, record_hash_verdict,
 };
 pub(crate) use staging::KEPT_STATE;
 pub use staging::{IncomingState, STAGED_STATE, install_staged_state};

@@ -9,14 +9,17 @@ use kvorum_proto::ids::LogIndex;
 use kvorum_storage::vfs::Vfs;
 
 use super::RepairError;
+use crate::known_divergence::{MARKER_PREFIX, parse_marker};
 use crate::official::{ConversionError, exists, list_if_present, sync_directory, write_file};
 
 /// The file that records [`Defect::Damage`].
 pub const DAMAGE_MARKER: &str = "damaged";
 /// Marks a data directory whose member was found running elsewhere, or has acknowledged more than it holds.
 pub const COPY_MARKER: &str = "is-a-copy";
-/// Followed by the log index.
-const DIVERGENCE_PREFIX: &str = "diverged-";
+/// Takes the place of [`DAMAGE_MARKER`] when the member starts without a repair, until a scrub finds no damage.
+pub const UNREPAIRED_MARKER: &str = "damage-unrepaired";
+/// Followed by the log index of a divergence that the default comparison of hashes has found.
+const HASH_VERDICT_PREFIX: &str = "outvoted-by-hash-";
 /// Followed by the Unix time, a hyphen and the name of the defect's marker.
 const REPAIR_PREFIX: &str = "repaired-";
 
@@ -53,13 +56,13 @@ impl Defect {
     fn marker_name(self) -> String {
         match self {
             Self::Damage => DAMAGE_MARKER.to_owned(),
-            Self::Divergence(index) => format!("{DIVERGENCE_PREFIX}{index}"),
+            Self::Divergence(index) => format!("{MARKER_PREFIX}{index}"),
         }
     }
 
     fn from_marker_name(name: &str) -> Option<Self> {
-        match name.strip_prefix(DIVERGENCE_PREFIX) {
-            Some(index) => Some(Self::Divergence(LogIndex(index.parse().ok()?))),
+        match parse_marker(name) {
+            Some(index) => Some(Self::Divergence(index)),
             None => (name == DAMAGE_MARKER).then_some(Self::Damage),
         }
     }
@@ -76,11 +79,26 @@ pub fn create_marker<V: Vfs>(vfs: &V, state: &Path, name: &str) -> Result<(), Co
     sync_directory(vfs, state)
 }
 
+/// Durably records that the default comparison of hashes has found the divergence at `index`. Call it before
+/// [`Defect::record`], so that no start finds the divergence without this.
+///
+/// # Errors
+/// A file operation failed.
+pub fn record_hash_verdict<V: Vfs>(
+    vfs: &V,
+    state: &Path,
+    index: LogIndex,
+) -> Result<(), ConversionError> {
+    create_marker(vfs, state, &format!("{HASH_VERDICT_PREFIX}{index}"))
+}
+
 /// The records in a state directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RepairRecords {
     /// The most severe defect that awaits its repair.
     pub defect: Option<Defect>,
+    /// Whether that is a divergence that the default comparison of hashes has found, which raises no alarm.
+    pub is_hash_verdict: bool,
     /// The Unix time and cause of the last repair and of those in the day before it, oldest first.
     pub repairs: Vec<(u64, Defect)>,
 }
@@ -129,7 +147,15 @@ impl RepairRecords {
             .iter()
             .filter_map(|name| Defect::from_marker_name(name))
             .max();
-        Self { defect, repairs }
+        let is_hash_verdict = matches!(
+            defect,
+            Some(Defect::Divergence(index)) if names.contains(&format!("{HASH_VERDICT_PREFIX}{index}"))
+        );
+        Self {
+            defect,
+            is_hash_verdict,
+            repairs,
+        }
     }
 
     /// The clock may have been set back since a repair.

@@ -24,7 +24,7 @@ use crate::core::Core;
 use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp};
 use crate::lease::LeaseDeadlines;
 use crate::official::{self, SNAP, STATE, TakeoverOutcome};
-use crate::repair::DAMAGE_MARKER;
+use crate::repair::{DAMAGE_MARKER, UNREPAIRED_MARKER};
 use crate::{checkpoint, rescue};
 
 /// What a [`Core`] needs besides the data.
@@ -170,7 +170,7 @@ impl<V: Vfs> Start<V> {
         };
         log_takeover(self.takeover.take(), &kept.unwrap_or(member.join(SNAP)));
         // The planner has decided against a repair, and checksums will find the damage again.
-        let _ = vfs.remove(&state.join(DAMAGE_MARKER));
+        let _ = vfs.rename(&state.join(DAMAGE_MARKER), &state.join(UNREPAIRED_MARKER));
         if !official::exists(vfs, &state.join(FORMAT_NAME))? {
             official::create_directory(vfs, &state)?;
             official::write_format_file(vfs, &state)?;

@@ -8,10 +8,12 @@ use super::refusal::Refusal;
 use crate::admission::{AdmissionStage, DataOrigin};
 use crate::cluster::{ClusterMember, SettingsConflict};
 use crate::history::HistoryStamp;
+use crate::known_divergence::KnownDivergence;
 use crate::official::UNFINISHED_RESTORE;
 use crate::recovery::RecoveryError;
 use crate::repair::{Defect, RepairError};
 use crate::restore::RestoreStage;
+use crate::stop::UNREPAIRED_REMEDY;
 
 /// What a starting member does next. The planner is asked again after all but the last three.
 #[derive(Clone, Debug)]
@@ -151,7 +153,7 @@ impl<'a> Planner<'a> {
             Data::StateDamaged(damage) => match self.repair_obstacle() {
                 None => Ok(Step::Repair),
                 Some(it) if matches!(*it, RepairError::Disabled | RepairError::NoPeers) => {
-                    Err(Refusal::Files(Arc::clone(damage)))
+                    Err(Refusal::Damaged(Arc::clone(damage)))
                 }
                 Some(obstacle) => Err(Refusal::Unrepaired(Arc::clone(damage), obstacle)),
             },
@@ -262,7 +264,8 @@ impl<'a> Planner<'a> {
                 return Err(Refusal::Repair(obstacle));
             }
             (Some(Defect::Divergence(index)), _) if self.has_valid_token() => {
-                return Err(Refusal::Recovery(RecoveryError::Diverged(index).into()));
+                let error = RecoveryError::Diverged(KnownDivergence::Outvoted(index));
+                return Err(Refusal::Recovery(error.into()));
             }
             // The others may need this member's vote. Checksums keep it from serving damaged data, and will find the
             // damage again. The marker of a divergence stays, and keeps it from serving any.
@@ -377,7 +380,8 @@ impl<'a> Planner<'a> {
         };
         if let Some((defect, obstacle)) = self.disk.defect.zip(self.repair_obstacle()) {
             let message = "cannot repair this member's data from a peer; starting without a repair";
-            warnings.push((message, format!("{}: {obstacle}", defect.cause())));
+            let cause = defect.cause();
+            warnings.push((message, format!("{cause}: {obstacle}; {UNREPAIRED_REMEDY}")));
         }
         if let (Some(conflict), false) = (self.conflict(member), settings.forces_new_cluster) {
             let message = "the settings contradict the data directory, which decides";

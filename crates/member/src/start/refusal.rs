@@ -12,6 +12,7 @@ use crate::official::ConversionError;
 use crate::recovery::RecoveryError;
 use crate::repair::RepairError;
 use crate::rescue::ForceNewClusterError;
+use crate::stop::UNREPAIRED_REMEDY;
 
 /// Reasons a member does not start.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -67,8 +68,11 @@ pub enum Refusal {
          clone, empty the directory; if the disk was rolled back or has lost writes, empty it and replace the member; to recover a lost cluster from it, first delete member/state/is-a-copy"
     )]
     Copy,
+    /// The checkpoint cannot be opened, and the member may ask no peer.
+    #[error("member/state is damaged, and is not repaired from a peer ({UNREPAIRED_REMEDY})")]
+    Damaged(#[source] Arc<ConversionError>),
     /// The checkpoint cannot be opened, and no peer has replaced it.
-    #[error("{0}; cannot repair it from a peer")]
+    #[error("{0} ({UNREPAIRED_REMEDY}); cannot repair it from a peer")]
     Unrepaired(Arc<ConversionError>, #[source] Arc<RepairError>),
     /// The repair of a recorded defect is impossible or has failed.
     #[error("cannot repair member/state from a peer")]

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use crate::MemberHandle;
 use crate::cluster::reconfigure;
-use crate::peer::hashes::{HashError, PROMOTION_PROBE, fetch_hash_kv};
+use crate::peer::hashes::{HashError, PROMOTION_PROBE, Urgency, fetch_hash_kv};
 
 /// Promotes learners until the member stops.
 pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
@@ -45,6 +45,14 @@ async fn accepts_promotion(member: &MemberHandle, learner: MemberId) -> bool {
     let (cluster, id) = (member.read_view().cluster, member.identity().cluster);
     let urls = (cluster.membership.member(learner)).map_or(&[][..], |it| &it.peer_urls);
     let timeout = member.settings().request_timeout;
-    let answer = fetch_hash_kv(&member.dialer(), urls, id, PROMOTION_PROBE, timeout).await;
+    let answer = fetch_hash_kv(
+        &member.dialer(),
+        urls,
+        id,
+        PROMOTION_PROBE,
+        Urgency::Now,
+        timeout,
+    )
+    .await;
     matches!(answer, Err(HashError::Behind))
 }

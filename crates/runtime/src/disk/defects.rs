@@ -11,9 +11,11 @@ use kvorum_member::history::HistoryFiles;
 use kvorum_member::official::ConversionError;
 use kvorum_member::repair::{
     COPY_MARKER, DAMAGE_MARKER, Defect, RepairError, RepairRecords, create_marker,
+    record_hash_verdict,
 };
-use kvorum_member::stop::StopCause;
+use kvorum_member::stop::{FatalError, StopCause};
 use kvorum_proto::ids::LogIndex;
+use kvorum_storage::segment::SegmentDamage;
 use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, Vfs as _};
 use kvorum_threads::PanicError;
 use tracing::{error, warn};
@@ -56,9 +58,13 @@ impl DefectRecorder {
         Ok((member, Path::new("state").join(DAMAGE_MARKER)))
     }
 
-    /// Records damage if a thread has panicked because of it.
-    pub fn record_panic(&self, error: &PanicError) {
-        self.record_stop(error.downcast_ref().copied().map(StopCause::Damage));
+    /// Records damage if a thread has panicked because of it. That is no bug, so it returns an ordinary error to report
+    /// in place of the panic.
+    #[must_use]
+    pub fn record_panic(&self, error: &PanicError) -> Option<FatalError> {
+        let error = FatalError::from(*error.downcast_ref::<SegmentDamage>()?);
+        self.record_stop(error.cause);
+        Some(error)
     }
 
     /// Records the cause of a stop, if the next start must know it.
@@ -117,10 +123,18 @@ impl DefectRecorder {
         let _ = created.and_then(|_| self.vfs.sync_directory(&self.state));
     }
 
+    /// Whether the default comparison of hashes has found the recorded divergence.
+    pub(crate) fn has_hash_verdict(&self) -> bool {
+        RepairRecords::read(&self.vfs, &self.state).is_ok_and(|it| it.is_hash_verdict)
+    }
+
     /// Records a divergence, and returns whether the next start will try to repair it.
-    pub(crate) fn record_divergence(&self, index: LogIndex) -> bool {
+    pub(crate) fn record_divergence(&self, index: LogIndex, is_hash_verdict: bool) -> bool {
         let (vfs, defect) = (&self.vfs, Defect::Divergence(index));
         let record = || -> Result<(), RepairError> {
+            if is_hash_verdict {
+                record_hash_verdict(vfs, &self.state, index)?;
+            }
             defect.record(vfs, &self.state)?;
             RepairRecords::read(vfs, &self.state)?.check_limits(defect, unix_seconds())
         };
@@ -167,10 +181,14 @@ mod tests {
             let threads = ThreadGroup::new(tracing::Span::none());
             threads.run::<()>(|| fail(damage));
             assert!(threads.failure().unwrap().ends_with(&damage.to_string()));
-            if let Some(error) = threads.panic_error() {
-                recorder.record_panic(error);
-            }
-            state.path().join(super::DAMAGE_MARKER).exists()
+            let error = threads
+                .panic_error()
+                .and_then(|it| recorder.record_panic(it));
+            assert_eq!(
+                state.path().join(super::DAMAGE_MARKER).exists(),
+                error.is_some()
+            );
+            error.is_some()
         };
         assert!(is_recorded(stop_on_damage));
         assert!(!is_recorded(|damage| panic!("{damage}")));

@@ -1,10 +1,10 @@
 //! Slowly re-reads the checkpoint files to detect damage before a client or a restart hits it.
 //!
 //! A damaged segment stops the member with its file and offset: its data cannot be served, and the peers
-//! have a copy. A damaged manifest is rewritten from memory.
+//! have a copy. A damaged manifest is rewritten from memory. The same thread runs the [`FileCheck`].
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_member::core;
 use kvorum_member::stop::{FatalError, StopCause};
@@ -15,6 +15,7 @@ use tracing::{debug, error};
 
 use crate::MemberHandle;
 use crate::disk::defects::unix_seconds;
+use crate::disk::file_check::FileCheck;
 use crate::pacing::io_throttle::{IoThrottle, WalLatency};
 use crate::pacing::priority::lower_priority;
 use kvorum_logging::format_error_chain;
@@ -23,6 +24,8 @@ const STEP_BYTES: usize = 256 << 10;
 /// Maximum read rate of a scrub. At this rate, 1 TB takes a day and a half. The throttle lowers it if WAL
 /// writes slow down.
 const BYTES_PER_SECOND_MAX: u64 = 8 << 20;
+/// The longest time between two runs of the [`FileCheck`].
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Scrubber {
     pub(crate) member: MemberHandle,
@@ -30,6 +33,7 @@ pub(crate) struct Scrubber {
     pub(crate) latency: WalLatency,
     /// Time between scrubs of the checkpoint files.
     pub(crate) interval: Duration,
+    pub(crate) files: FileCheck,
 }
 
 impl Scrubber {
@@ -42,14 +46,24 @@ impl Scrubber {
         kvorum_threads::spawn("scrub", move || self.scrub_until_stopped()).map(drop)
     }
 
-    fn scrub_until_stopped(self) {
+    fn scrub_until_stopped(mut self) {
         lower_priority();
-        let directory = &self.directory;
+        let directory = &self.directory.clone();
+        let mut next_file_check = Instant::now();
         let mut scrub = StoreScrubber::default();
         let mut pace = IoThrottle::new(self.latency.clone(), BYTES_PER_SECOND_MAX);
         let metrics = Arc::clone(self.member.shared_metrics());
-        kvorum_threads::sleep(self.interval);
+        let mut next_step = Instant::now() + self.interval;
         while !kvorum_threads::is_stopping() {
+            let now = Instant::now();
+            if now >= next_file_check {
+                self.files.run(&self.member);
+                next_file_check = now + self.interval.min(FILE_CHECK_INTERVAL);
+            }
+            if now < next_step {
+                kvorum_threads::sleep(next_step.min(next_file_check) - now);
+                continue;
+            }
             // WAL writes that compete with this read must not raise the baseline against which the
             // throttle measures them.
             let io_guard = self.latency.begin_background_io();
@@ -61,11 +75,13 @@ impl Scrubber {
                     metrics.scrub_rounds.increment();
                     metrics.scrub_last.set(unix_seconds() as f64);
                     debug!("finished scanning the checkpoint files for corruption");
-                    kvorum_threads::sleep(self.interval);
+                    self.files.forget_damage();
+                    next_step = Instant::now() + self.interval;
                 }
                 Ok(step) => {
                     metrics.scrub_bytes.add(step.bytes as u64);
-                    kvorum_threads::sleep(pace.adjust_rate_and_compute_delay(step.bytes as u64));
+                    next_step =
+                        Instant::now() + pace.adjust_rate_and_compute_delay(step.bytes as u64);
                 }
                 Err(damage) => {
                     metrics.scrub_damages.increment();

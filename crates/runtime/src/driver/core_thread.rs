@@ -665,7 +665,8 @@ impl CoreThread {
     }
 
     fn stop_with_fatal_error(&mut self, error: impl Into<FatalError>) {
-        let FatalError { cause, reason } = error.into();
+        let error: FatalError = error.into();
+        let (cause, reason) = (error.cause, error.to_string());
         error!(reason, "stopping the member after a fatal error");
         if let Some(cause) = cause {
             self.published.set_stop_cause(cause);

@@ -11,14 +11,19 @@ use kvorum_member::core::Core;
 use kvorum_member::serving::{MemberCondition, Refusal, Subject};
 use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
-use kvorum_proto::ids::LogIndex;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use kvorum_proto::ids::{LogIndex, MemberId};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::sleep;
 
 use super::MemberHandle;
+use crate::pacing::priority::lower_priority;
+use crate::pacing::yield_to_writes::YieldToWrites;
 
 /// Maximum number of concurrent store hashes for corruption checks. Further ones wait.
 pub(super) const CONCURRENT_HASHES_MAX: usize = 2;
+
+/// A hash in the background reads this much between two pauses, which takes about a millisecond.
+const BACKGROUND_HASH_STEP_BYTES: usize = 256 << 10;
 
 const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -66,26 +71,67 @@ impl MemberHandle {
     /// Computes [`View::hash_kv`], which reads the whole store, on a thread that delays neither connections nor the exit
     /// of the process. A damaged file stops the member.
     pub(crate) async fn hash_kv(&self, keys: View, revision: i64) -> Result<HashKv, RequestError> {
-        let permit = Arc::clone(&self.0.hash_threads).acquire_owned().await;
-        let started = Instant::now();
+        let threads = &self.0.hash_threads;
+        let hashed = self.on_hash_thread(threads, move |_| {
+            let started = Instant::now();
+            Ok((keys.hash_kv(revision)?, started.elapsed()))
+        });
+        let (hash, took) = hashed.await?;
+        self.metrics().hash_revision.observe_duration(took);
+        Ok(hash)
+    }
+
+    /// Like [`Self::hash_kv`], but yields to clients, and ends when the caller has given up. It may take minutes, so it has
+    /// threads of its own.
+    pub(crate) async fn hash_kv_in_background(
+        &self,
+        keys: View,
+        revision: i64,
+    ) -> Result<HashKv, RequestError> {
+        let mut pace = YieldToWrites::new(self.shared_metrics());
+        let threads = &self.0.background_hash_threads;
+        let hashed = self.on_hash_thread(threads, move |is_wanted| {
+            lower_priority();
+            let mut scan = keys.scan_hash_kv(revision)?;
+            pace.restart_step();
+            while is_wanted() && !kvorum_threads::is_stopping() {
+                if let Some(hash) = scan.step(BACKGROUND_HASH_STEP_BYTES)? {
+                    return Ok(hash);
+                }
+                pace.sleep_if_writes_active();
+            }
+            Err(RequestError::Stopped)
+        });
+        hashed.await
+    }
+
+    /// Runs `work` once one of the `threads` is free. Its argument says whether the caller still waits.
+    async fn on_hash_thread<T: Send + 'static>(
+        &self,
+        threads: &Arc<Semaphore>,
+        work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let permit = Arc::clone(threads).acquire_owned().await;
         let (sender, receiver) = oneshot::channel();
         let spawned = kvorum_threads::spawn("hash", move || {
+            let result = work(&|| !sender.is_closed());
+            let _ = sender.send(result);
             // The thread holds the permit, so a hash whose caller has given up still counts against
             // the limit.
-            let _ = sender.send(keys.hash_kv(revision).map_err(RequestError::from));
             drop(permit);
         });
         spawned.map_err(|_| RequestError::TooManyRequests)?;
-        let hash = receiver.await.unwrap_or(Err(RequestError::Stopped));
-        match hash {
-            Ok(_) => self
-                .metrics()
-                .hash_revision
-                .observe_duration(started.elapsed()),
-            Err(RequestError::Damaged(damage)) => self.stop_on_disk_failure(damage),
-            Err(_) => {}
+        let result = receiver.await.unwrap_or(Err(RequestError::Stopped));
+        if let Err(RequestError::Damaged(damage)) = result {
+            self.stop_on_disk_failure(damage);
         }
-        hash
+        result
+    }
+
+    /// Sets the metric `kvorum_data_defect`, which `doctor` and the alerts read.
+    pub(crate) fn report_data_defect(&self, kind: &str, is_present: bool) {
+        let gauge = self.metrics().data_defect.with_labels(&[kind]);
+        gauge.set(f64::from(u8::from(is_present)));
     }
 
     /// Checks whether this member serves requests about `subject`.
@@ -153,9 +199,16 @@ impl MemberHandle {
         self.0.trial_mismatch.get_or_init(|| matched_revision);
     }
 
-    /// Whether this member has diverged, or may have.
-    pub(crate) fn is_disputed(&self) -> bool {
-        self.0.has_dispute.load(Ordering::Relaxed) || self.has_diverged() || self.is_on_trial()
+    /// Whether this member has diverged, or may have. A difference from `asker` does not count, because that member has
+    /// given up its own data.
+    pub(crate) fn is_disputed(&self, asker: MemberId) -> bool {
+        let has_other_hash = self.0.disputing_peers.lock().iter().any(|id| *id != asker);
+        let has_other_digest = self.0.has_dispute.load(Ordering::Relaxed);
+        has_other_hash || has_other_digest || self.has_diverged() || self.is_on_trial()
+    }
+
+    pub(crate) fn set_disputing_peers(&self, peers: &[MemberId]) {
+        *self.0.disputing_peers.lock() = peers.to_vec();
     }
 
     pub(crate) fn set_dispute(&self, has_dispute: bool) {

@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use kvorum_member::divergence::PeerHash;
 use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::ClusterId;
 use serde_json::{Value, json};
@@ -20,11 +21,16 @@ pub(crate) const FUTURE_REVISION: &str = "mvcc: required revision is a future re
 /// answers [`FUTURE_REVISION`] at no cost. A read replica or a learner on trial refuses.
 pub(crate) const PROMOTION_PROBE: i64 = i64::MAX;
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PeerHash {
-    pub(crate) hash: HashKv,
-    /// The peer's newest revision.
-    pub(crate) current_revision: i64,
+/// The header of a request with [`Urgency::Background`]. etcd and Kvorum 0.4 ignore it.
+pub(crate) const BACKGROUND_HEADER: &str = "x-kvorum-background";
+
+/// How soon a hash is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// The caller gives up after a few seconds.
+    Now,
+    /// The hash yields to clients, and ends when its caller has gone.
+    Background,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -41,10 +47,13 @@ pub(crate) async fn fetch_hash_kv(
     urls: &[String],
     cluster: ClusterId,
     revision: i64,
+    urgency: Urgency,
     timeout: Duration,
 ) -> Result<PeerHash, HashError> {
     let mut failure = io::Error::other("cannot request a KV hash: the peer has no URL");
+    let background = (urgency == Urgency::Background).then(|| (BACKGROUND_HEADER, "1".to_owned()));
     let request = PeerRequest::get(PATH)
+        .with_headers(background)
         .with_headers([("X-Etcd-Cluster-ID", cluster.to_string())])
         .with_body(
             "application/json",

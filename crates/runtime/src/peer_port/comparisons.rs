@@ -29,18 +29,24 @@ pub(super) async fn handle_hash_kv_request(
     }
     let keys = member.keys_view();
     let current_revision = keys.current_revision();
-    let hash = member
-        .hash_kv(keys, revision)
-        .await
-        .map_err(|error| match error {
-            RequestError::Compacted { .. } => {
-                http_responses::error(400, "mvcc: required revision has been compacted")
-            }
-            RequestError::FutureRevision { .. } => {
-                http_responses::error(400, hashes::FUTURE_REVISION)
-            }
-            error => http_responses::error(500, &error.to_string()),
-        })?;
+    let hash = if request.header(hashes::BACKGROUND_HEADER).is_none() {
+        member.hash_kv(keys, revision).await
+    } else if member.has_diverged() {
+        // Its hash must not confirm a peer that has the same wrong data.
+        return Err(diverged());
+    } else if member.settings().compares_hashes {
+        member.hash_kv_in_background(keys, revision).await
+    } else {
+        let text = "this member does not read its keys in the background";
+        return Err(http_responses::error(404, text));
+    };
+    let hash = hash.map_err(|error| match error {
+        RequestError::Compacted { .. } => {
+            http_responses::error(400, "mvcc: required revision has been compacted")
+        }
+        RequestError::FutureRevision { .. } => http_responses::error(400, hashes::FUTURE_REVISION),
+        error => http_responses::error(500, &error.to_string()),
+    })?;
     let identity = member.identity();
     let response = json!({
         "header": {
@@ -71,10 +77,7 @@ pub(super) async fn handle_digest_request(member: &MemberHandle, request: &HttpR
         ));
     }
     if member.has_diverged() {
-        return Err(http_responses::error(
-            digests::STATUS_DIVERGED,
-            "this member's data has diverged from the majority",
-        ));
+        return Err(diverged());
     }
     let digest = member.query_core(move |core| {
         core.applied_state()
@@ -87,6 +90,11 @@ pub(super) async fn handle_digest_request(member: &MemberHandle, request: &HttpR
     })?;
     let json = digests::encode_digest_json(digest);
     Ok(http_responses::ok("application/json", json))
+}
+
+fn diverged() -> HttpResponse {
+    let text = "this member's data has diverged from the majority";
+    http_responses::error(digests::STATUS_DIVERGED, text)
 }
 
 /// Rejects methods other than GET, requests meant for another cluster or member, and all requests during a trial.

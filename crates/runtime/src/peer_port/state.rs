@@ -28,7 +28,10 @@ pub(super) async fn handle_state_request(
     let permit = permit.ok_or_else(|| {
         http_responses::error(STATUS_BUSY, "this member is repairing another peer")
     })?;
-    let (cluster, is_disputed) = (member.identity().cluster, member.is_disputed());
+    let (cluster, is_disputed) = (
+        member.identity().cluster,
+        member.is_disputed(wanted.member()),
+    );
     let offered = member.query_core(move |core| offer_state(core, cluster, is_disputed, &wanted));
     let (offer, state) = offered.await.ok_or_else(stopping)?.map_err(|refusal| {
         let status = match refusal {

@@ -21,6 +21,7 @@ mod explanations;
 mod fault_injection;
 mod faults;
 mod guards;
+mod hashes;
 mod inputs;
 mod joins;
 mod liveness;
@@ -109,6 +110,7 @@ pub struct Simulation {
     backups: Backups,
     agreed: AgreedState,
     digests: DigestChecker,
+    hash_audits: hashes::HashAudits,
     trials: trials::Trials,
     operator: OperatorState,
     joins: JoinState,
@@ -363,6 +365,7 @@ impl Simulation {
             backups: Backups::new(root.derive_rng("bucket"), &config),
             agreed: AgreedState::default(),
             digests: DigestChecker::default(),
+            hash_audits: hashes::HashAudits::new(),
             trials: trials::Trials::new(),
             operator: OperatorState::default(),
             joins: JoinState::new(root.derive_rng("joins")),

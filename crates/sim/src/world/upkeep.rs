@@ -53,6 +53,7 @@ impl Simulation {
             return;
         }
         self.hand_over_if_diverged(node_index);
+        self.compare_own_hash(node_index);
         if self.config.promotes_learners {
             self.promote_caught_up_learners(node_index);
         }

@@ -3,6 +3,7 @@
 
 mod cures;
 mod faults;
+mod hashes;
 mod replicas;
 
 use kvorum_member::apply::ApplyInput;

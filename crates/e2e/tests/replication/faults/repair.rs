@@ -14,7 +14,9 @@ use kvorum_e2e::small_disk::SmallDisk;
 use kvorum_e2e::warnings::{self, causes};
 
 use crate::faults::soak::clients;
-use crate::versions::{GENUINE, members_with_alarms, stop_and_corrupt_value};
+use crate::versions::{
+    GENUINE, NO_DEFAULT_COMPARISON, members_with_alarms, stop_and_corrupt_value,
+};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const VICTIM: usize = 0;
@@ -302,6 +304,7 @@ fn leader_that_finds_damage_in_a_snapshot_makes_way_for_a_sound_one() {
     });
     cluster.kill(VICTIM);
     flip_value(&cluster);
+    cluster.add_flags(VICTIM, &[NO_DEFAULT_COMPARISON]);
     cluster.restart(VICTIM);
     cluster.move_leader_to(VICTIM);
     cluster.wait_until_log_is_shorter(VICTIM, 50);

@@ -6,8 +6,9 @@ use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official351, Official371}
 use kvorum_e2e::warnings::{self, causes};
 
 use crate::versions::{
-    GENUINE, TIMEOUT, assert_etcdctl_fails_with, get_page, has_logged, keep_leader_until_logged,
-    members_with_alarms, read_metric, retry_etcdctl, stop_and_corrupt_value, wait_for_alarms,
+    GENUINE, NO_DEFAULT_COMPARISON, TIMEOUT, assert_etcdctl_fails_with, get_page, has_logged,
+    keep_leader_until_logged, members_with_alarms, read_metric, retry_etcdctl,
+    stop_and_corrupt_value, wait_for_alarms,
 };
 
 on_each_server!(corrupt_alarm_refuses_writes_and_allows_reads);
@@ -78,6 +79,9 @@ fn corrupt_member_and_wait_for_alarm(
     assert!(members_with_alarms(&cluster).is_empty());
 
     stop_and_corrupt_value(&mut cluster, culprit);
+    if members[culprit] == Kvorum {
+        cluster.add_flags(culprit, &[NO_DEFAULT_COMPARISON]);
+    }
     // Counters start at zero again if the checking member itself is restarted.
     let passed_before = if culprit == 0 {
         0
@@ -227,6 +231,9 @@ fn startup_corruption_check_stops_only_the_corrupt_member() {
         cluster.put("k", GENUINE);
         let id = cluster.member_id_hex(0);
         stop_and_corrupt_value(&mut cluster, 0);
+        if culprit == Kvorum {
+            cluster.add_flags(0, &[NO_DEFAULT_COMPARISON]);
+        }
         cluster.restart(0);
 
         cluster.add_flags(1, &[GATE]);

@@ -14,8 +14,8 @@ use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
 use crate::versions::{
-    GENUINE, TIMEOUT, get_page, members_with_alarms, read_metric, retry_etcdctl,
-    stop_and_corrupt_value, wait_for_alarms,
+    GENUINE, NO_DEFAULT_COMPARISON, TIMEOUT, get_page, members_with_alarms, read_metric,
+    retry_etcdctl, stop_and_corrupt_value, wait_for_alarms,
 };
 
 const DIVERGED_INDEX: &str = "kvorum_digest_diverged_index";
@@ -26,7 +26,7 @@ fn start_with_latent_corruption(third: ServerUnderTest) -> Option<TestCluster> {
     let mut cluster = TestCluster::start(&[Kvorum, Kvorum, third], &[])?;
     cluster.put("k", GENUINE);
     stop_and_corrupt_value(&mut cluster, 0);
-    cluster.add_flags(0, &["--kvorum-repair=false"]);
+    cluster.add_flags(0, &["--kvorum-repair=false", NO_DEFAULT_COMPARISON]);
     cluster.restart(0);
     cluster.move_leader_to(0);
     let applied = applied_index(&cluster);

@@ -3,6 +3,7 @@
 mod corruption;
 mod digest;
 mod gates;
+mod own_hash;
 mod raft_status;
 mod rolling;
 
@@ -51,6 +52,9 @@ pub(crate) fn stop_and_corrupt_value(cluster: &mut TestCluster, member: usize) {
     }
     fs::write(&path, file).expect("the database is writable");
 }
+
+/// Keeps a member out of the default comparison of hashes, so that the check under test finds its fault.
+pub(crate) const NO_DEFAULT_COMPARISON: &str = "--kvorum-scrub-pause=0";
 
 /// The IDs of the members that have an alarm.
 pub(crate) fn members_with_alarms(cluster: &TestCluster) -> Vec<String> {

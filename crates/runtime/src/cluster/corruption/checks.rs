@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use kvorum_config::GoDuration;
-use kvorum_member::divergence::VoteResult;
+use kvorum_member::divergence::{HashVote, VoteResult};
 use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::MemberId;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::alarm;
-use super::hash_comparison::{HashComparison, HashTarget, HashVote};
+use super::hash_comparison::{HashComparison, HashTarget};
 use crate::MemberHandle;
 
 /// Delay before retrying an inconclusive initial corruption check.

@@ -5,54 +5,35 @@ use std::time::Duration;
 
 use kvorum_member::cluster::Membership;
 use kvorum_member::divergence::{
-    DigestHistory, DisputeOutcome, DisputedEntry, DivergenceAudit, EntrySpan, HANDOVER_TIMEOUT,
-    VoteResult, successors,
+    DigestHistory, DisputeOutcome, DisputedEntry, DivergenceAudit, EntrySpan, VoteResult,
 };
-use kvorum_proto::ids::MemberId;
+use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_threads::Mutex;
-use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 use tracing::{error, warn};
 
 use super::alarm::{self, WHOLE_CLUSTER};
 use super::hash_comparison::{HashComparison, HashTarget};
-use crate::cluster::leader_transfer;
-use crate::disk::defects::DefectRecorder;
 use crate::peer::digests::fetch_digest;
 use crate::{MemberHandle, MonotonicClock};
 
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Compares digests with the peers until the member stops. If the member has diverged, stops it for a repair, or else
-/// takes it out of service.
-pub async fn compare_digests_until_stopped(member: MemberHandle, defects: DefectRecorder) {
-    // An alarm would let the outcome of a trial stop the cluster.
-    if member.trial_mismatch().is_some() {
-        return;
-    }
-    if member.has_diverged() {
-        return quarantine_diverged_member(&member).await;
-    }
+/// Compares digests with the peers. Returns the log entry at which the majority has outvoted this member, or `None` when
+/// the member stops.
+pub(super) async fn compare_digests_until_outvoted(member: &MemberHandle) -> Option<LogIndex> {
     let auditor = DigestAuditor {
         audit: Arc::new(Mutex::new(DivergenceAudit::new(member.identity().member))),
         member: member.clone(),
     };
-    if let Some(dispute) = auditor.run_until_outvoted().await {
-        error!(
-            index = dispute.index.0,
-            digests = format_digests(&dispute),
-            "this member's state has diverged from the majority at a log entry, and it no longer serves data"
-        );
-        member.mark_diverged(dispute.index);
-        let recorded = spawn_blocking(move || defects.record_divergence(dispute.index));
-        // Stopping helps only if the next start will repair the member. Otherwise it keeps running,
-        // but serves no data.
-        if recorded.await.unwrap_or(false) {
-            let reason = "this member has diverged; start it again to repair it from a peer";
-            return member.stop_on_disk_failure(reason.to_owned());
-        }
-        quarantine_diverged_member(&member).await;
-    }
+    let dispute = auditor.run_until_outvoted().await?;
+    error!(
+        index = dispute.index.0,
+        digests = format_digests(&dispute),
+        "this member's state has diverged from the majority at a log entry, and it no longer serves data"
+    );
+    Some(dispute.index)
 }
 
 #[derive(Clone)]
@@ -191,29 +172,6 @@ impl DigestAuditor {
                 .await;
         }
         false
-    }
-}
-
-/// Stops a diverged member from serving clients and from leading. The alarm is raised once per start, so an operator
-/// can disarm it to let the healthy majority write again.
-async fn quarantine_diverged_member(member: &MemberHandle) {
-    let local = member.identity().member;
-    let mut is_raised = false;
-    while !member.is_stopping() {
-        is_raised = is_raised || alarm::raise_corrupt_alarm(member, local).await;
-        let cluster = member.read_view().cluster;
-        for successor in successors(&cluster.membership, local) {
-            // This is checked before each successor, because the previous transfer may have
-            // succeeded.
-            if member.is_leader() {
-                let _ = timeout(
-                    HANDOVER_TIMEOUT,
-                    leader_transfer::transfer_leadership(member, successor),
-                )
-                .await;
-            }
-        }
-        sleep(COMPARISON_INTERVAL).await;
     }
 }
 

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvorum_member::divergence::{VoteResult, tally_votes};
-use kvorum_mvcc::{HashKv, Interval, NEVER_COMPACTED, View};
+use kvorum_member::divergence::{
+    HashVote, PeerHash, VoteResult, classify_peer_hash, revision_to_request, tally_votes,
+};
+use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::MemberId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -12,7 +14,7 @@ use tracing::warn;
 
 use super::alarm::WHOLE_CLUSTER;
 use crate::MemberHandle;
-use crate::peer::hashes::{self, HashError, PeerHash};
+use crate::peer::hashes::{self, HashError, Urgency};
 
 /// Delay before asking a lagging peer for its hash again, and before confirming a hash mismatch.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -29,16 +31,6 @@ pub(super) enum HashTarget {
     Linearizable,
     /// The hash that one of this member's compactions has computed.
     Compaction(HashKv),
-}
-
-/// How a member's hash response counts in the majority vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum HashVote {
-    Hash(u32),
-    /// The peer has a revision that this member lacks although it has applied the whole log.
-    RevisionAhead,
-    /// The peer's compact revision is ahead of this member's.
-    CompactionAhead,
 }
 
 /// The result of comparing all members' key-value hashes.
@@ -149,41 +141,6 @@ impl HashComparison {
     }
 }
 
-/// Converts a peer's hash into a vote, or explains why it is not comparable. `newest` is a view at least as
-/// recent as any healthy peer's.
-pub(super) fn classify_peer_hash(
-    ours: HashKv,
-    keys: &View,
-    newest: Option<&View>,
-    peer: PeerHash,
-) -> Result<HashVote, String> {
-    let theirs = peer.hash;
-    if newest.is_some_and(|newest| peer.current_revision > newest.current_revision()) {
-        return Ok(HashVote::RevisionAhead);
-    }
-    if newest.is_some_and(|newest| theirs.compact_revision > newest.compact_revision()) {
-        return Ok(HashVote::CompactionAhead);
-    }
-    if (theirs.compact_revision, theirs.revision) != (ours.compact_revision, ours.revision) {
-        return Err(format!(
-            "hashes are not comparable: the peer hashed revisions {} to {}, this member {} to {}",
-            theirs.compact_revision, theirs.revision, ours.compact_revision, ours.revision
-        ));
-    }
-    // Without a live key, etcd's hash includes compacted records until they are removed, so healthy members may differ.
-    if theirs.hash != ours.hash
-        && ours.compact_revision != NEVER_COMPACTED
-        && matches!(keys.count(&Interval::all(), ours.revision), Ok(0))
-    {
-        return Err(
-            "hash mismatch ignored: without live keys, healthy members' hashes can differ while \
-             a compaction runs"
-                .to_owned(),
-        );
-    }
-    Ok(HashVote::Hash(theirs.hash))
-}
-
 async fn fetch_peer_hashes(
     member: &MemberHandle,
     ours: HashKv,
@@ -212,70 +169,24 @@ pub(super) async fn fetch_peer_hash(
     ours: HashKv,
     timeout: Duration,
 ) -> Result<PeerHash, HashError> {
+    let revision = revision_to_request(ours.revision, ours.compact_revision);
+    fetch_hash_once_reached(member, urls, revision, (Urgency::Now, timeout)).await
+}
+
+/// Gives a peer that lags a moment to reach `revision`.
+pub(super) async fn fetch_hash_once_reached(
+    member: &MemberHandle,
+    urls: &[String],
+    revision: i64,
+    (urgency, timeout): (Urgency, Duration),
+) -> Result<PeerHash, HashError> {
     let (dialer, cluster) = (member.dialer(), member.identity().cluster);
-    // For the compact revision, peers return the hash from before the compaction. Revision 0 hashes the
-    // current data.
-    let is_compacted = ours.revision == ours.compact_revision;
-    let revision = if is_compacted { 0 } else { ours.revision };
     let mut retries = 0;
     loop {
-        match hashes::fetch_hash_kv(&dialer, urls, cluster, revision, timeout).await {
+        match hashes::fetch_hash_kv(&dialer, urls, cluster, revision, urgency, timeout).await {
             Err(HashError::Behind) if retries < RETRIES_MAX => retries += 1,
             result => return result,
         }
         sleep(RETRY_PAUSE).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kvorum_mvcc::Store;
-    use kvorum_proto::ids::LeaseId;
-
-    use super::*;
-
-    fn peer_hash_at(store: &Store, revision: i64) -> PeerHash {
-        PeerHash {
-            hash: store.view().hash_kv(revision).unwrap(),
-            current_revision: store.current_revision(),
-        }
-    }
-
-    fn put_test_key(store: &mut Store) {
-        let mut txn = store.begin();
-        txn.put(b"k", b"v", LeaseId(0));
-        txn.finish();
-    }
-
-    #[test]
-    fn hash_check_flags_peer_ahead_of_linearizable_read() {
-        let mut store = Store::new();
-        put_test_key(&mut store);
-        let (keys, ours) = (store.view(), peer_hash_at(&store, 0).hash);
-        let check = |store: &Store, newest| {
-            classify_peer_hash(ours, &keys, newest, peer_hash_at(store, 2)).ok()
-        };
-        assert_eq!(check(&store, Some(&keys)), Some(HashVote::Hash(ours.hash)));
-        store.compact(1).unwrap();
-        assert_eq!(check(&store, None), None);
-        assert_eq!(check(&store, Some(&keys)), Some(HashVote::CompactionAhead));
-        put_test_key(&mut store);
-        assert_eq!(check(&store, Some(&keys)), Some(HashVote::RevisionAhead));
-    }
-
-    #[test]
-    fn compacting_last_key_deletion_causes_no_hash_mismatch() {
-        let mut store = Store::new();
-        put_test_key(&mut store);
-        store.compact(2).unwrap();
-        let mut txn = store.begin();
-        txn.delete_range(&Interval::all());
-        txn.finish();
-        let (keys, ours) = (store.view(), peer_hash_at(&store, 0).hash);
-        store.compact(3).unwrap();
-        let theirs = peer_hash_at(&store, 3);
-        assert_eq!(theirs.hash.compact_revision, ours.compact_revision);
-        assert_ne!(theirs.hash.hash, ours.hash);
-        assert!(classify_peer_hash(ours, &keys, None, theirs).is_err());
     }
 }

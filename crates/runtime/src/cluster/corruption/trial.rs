@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_member::cluster::ClusterMember;
+use kvorum_member::divergence::{HashVote, classify_peer_hash};
 use kvorum_member::history::HistoryFiles;
 use kvorum_member::trial::{Comparison, Trial, TrialRecord, Verdict};
 use kvorum_storage::vfs::OsVfs;
@@ -11,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::hash_comparison::{HashVote, classify_peer_hash, fetch_peer_hash};
+use super::hash_comparison::fetch_peer_hash;
 use crate::bootstrap::{BootstrappedMember, StartContext};
 use crate::cluster::replicas::runs_kvorum;
 use crate::disk::defects::unix_seconds;

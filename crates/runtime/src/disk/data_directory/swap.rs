@@ -1,4 +1,4 @@
-//! Stops a member whose paths no longer lead to the directories that it has locked.
+//! Stops a member whose paths no longer lead to the directories that it has locked, or to the WAL file that it writes.
 //!
 //! Its files stay in the right directories, but its next start would not find them. Until it stops, it also hides the
 //! data at those paths from clients, and takes writes that only the hidden directories get.
@@ -25,8 +25,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 )]
 pub struct SwappedDirectory(PathBuf);
 
+/// Another program has taken the name of the WAL file that the member writes.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} was replaced, renamed or deleted while this member was writing to it; keep programs that sync, restore or \
+     clean up files away from a running member's directories",
+    .0.display()
+)]
+struct ReplacedWalFile(PathBuf);
+
 impl DataDirectory {
-    /// Makes the member's threads fail as soon as a directory is swapped, whether it is starting or serving.
+    /// Makes the member's threads fail as soon as a directory or the WAL file is swapped, whether it is starting or serving.
     ///
     /// # Errors
     /// A thread cannot be started.
@@ -45,10 +54,33 @@ impl DataDirectory {
     pub fn check_for_swap(&self, threads: &ThreadGroup) {
         fail_if_swapped(&self.files.vfs, threads);
     }
+
+    /// Saves the writes that the member has made to WAL files without a name, and returns what to tell the operator, if
+    /// there were such files. Call it after the last write.
+    #[must_use]
+    pub fn put_wal_files_back(&self) -> Option<String> {
+        let vfs = &self.files.vfs;
+        // Whoever deletes the whole directory does not want a part of it back.
+        if vfs.find_swapped_directory().is_some() {
+            return None;
+        }
+        let error = ReplacedWalFile(vfs.find_replaced_file()?);
+        Some(match vfs.put_replaced_files_back() {
+            Ok(()) => format!(
+                "{error}. The member has put its own file back and has lost no write; start it again"
+            ),
+            Err(cause) => format!(
+                "{error}. The member cannot put its own file back ({cause}), and may have lost writes; replace it, or \
+                 restore it from a snapshot or backup if it has no peers"
+            ),
+        })
+    }
 }
 
 fn fail_if_swapped(vfs: &OsVfs, threads: &ThreadGroup) {
     if let Some(path) = vfs.find_swapped_directory() {
         threads.fail(Arc::new(SwappedDirectory(path)));
+    } else if let Some(path) = vfs.find_replaced_file() {
+        threads.fail(Arc::new(ReplacedWalFile(path)));
     }
 }
