@@ -137,11 +137,15 @@ fn require_own_answers(probes: &[Probe]) -> Result<(), CommandError> {
 }
 
 /// A member that has just been cut off still names its leader, but cannot finish a linearizable read.
-pub(super) async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
+async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
     let Some(client) = settings.new_client().ok().filter(|_| has_leader) else {
         return false;
     };
-    let read = async { settings.log_in(&client).await?.member_list(true).await };
+    proves_quorum(async { settings.log_in(&client).await?.member_list(true).await }).await
+}
+
+/// Whether a linearizable `read` ends in time, and not for lack of a quorum.
+pub(super) async fn proves_quorum<T>(read: impl Future<Output = Result<T, Error>>) -> bool {
     // Learners and some users are refused, which takes no quorum to say.
     let is_refusal = |error: Error| {
         error

@@ -16,7 +16,7 @@ use kvorum_proto::progress::Progress;
 
 use self::target::{SnapshotDestination, SnapshotFileWriter};
 use super::load_settings;
-use super::status::reaches_quorum;
+use super::status::proves_quorum;
 use crate::failure;
 use crate::run::survey::probe;
 use crate::settings::{GlobalSettings, are_variables_defaults};
@@ -55,8 +55,6 @@ pub(crate) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
     // A download may take hours, so only a timeout that the user chose limits the whole of it.
     let limit = settings.explicit_command_timeout();
     let limited = limit.map_or(client.clone(), |it| client.with_timeout(it));
-    // The member is asked at the time of the snapshot, and its silence does not use up the limit.
-    let quorum = tokio::spawn(reaches_quorum(settings.clone(), true));
     let saved = tokio::select! {
         biased;
         saved = limited.within_timeout(SNAPSHOT_METHOD, saving) => saved.unwrap_or_else(|error| {
@@ -68,7 +66,8 @@ pub(crate) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
         () = stop.wait_for_signal() => Err(snapshot_save_error("interrupted; no snapshot was saved")),
     };
     let version = saved?;
-    if !quorum.await.unwrap_or(true) && !target.is_same_file_as(io::stderr()) {
+    // This comes last, so that it neither uses up the limit nor waits behind the download on a slow link.
+    if !target.is_same_file_as(io::stderr()) && !proves_quorum(client.member_list(true)).await {
         print_stderr(&format!(
             "Warning: {endpoint} does not reach a quorum, so the snapshot may lack the latest writes."
         ));
