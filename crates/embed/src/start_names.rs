@@ -63,6 +63,7 @@ fn name_of_refusal(refusal: &Refusal) -> &'static str {
         Refusal::Harm(Harm::TrialVotes) => "trial_votes",
         Refusal::Harm(Harm::TooManyLearners(_)) => "too_many_learners",
         Refusal::Harm(Harm::QuotaBelowStore { .. }) => "quota_below_store",
+        Refusal::Damaged(..) => "damaged",
         Refusal::Unrepaired(..) => "unrepaired",
         Refusal::Repair(..) => "repair",
         Refusal::RestoreRecord(..) => "restore_record",

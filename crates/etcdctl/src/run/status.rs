@@ -141,7 +141,11 @@ async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
     let Some(client) = settings.new_client().ok().filter(|_| has_leader) else {
         return false;
     };
-    let read = async { settings.log_in(&client).await?.member_list(true).await };
+    proves_quorum(async { settings.log_in(&client).await?.member_list(true).await }).await
+}
+
+/// Whether a linearizable `read` ends in time, and not for lack of a quorum.
+pub(super) async fn proves_quorum<T>(read: impl Future<Output = Result<T, Error>>) -> bool {
     // Learners and some users are refused, which takes no quorum to say.
     let is_refusal = |error: Error| {
         error

@@ -13,6 +13,7 @@ use crate::official::ConversionError;
 use crate::recovery::RecoveryError;
 use crate::repair::RepairError;
 use crate::rescue::ForceNewClusterError;
+use crate::stop::UNREPAIRED_REMEDY;
 
 /// Reasons a member does not start.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -78,8 +79,11 @@ pub enum Refusal {
          member has removed this one by mistake, stop that member, and delete member/state/removed here"
     )]
     Removed,
+    /// The checkpoint cannot be opened, and the member may ask no peer.
+    #[error("member/state is damaged, and is not repaired from a peer ({UNREPAIRED_REMEDY})")]
+    Damaged(#[source] Arc<ConversionError>),
     /// The checkpoint cannot be opened, and no peer has replaced it.
-    #[error("{0}; cannot repair it from a peer")]
+    #[error("{0} ({UNREPAIRED_REMEDY}); cannot repair it from a peer")]
     Unrepaired(Arc<ConversionError>, #[source] Arc<RepairError>),
     /// The repair of a recorded defect is impossible or has failed.
     #[error("cannot repair member/state from a peer")]
