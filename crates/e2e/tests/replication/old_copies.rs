@@ -29,7 +29,7 @@ fn saved_mark(cluster: &TestCluster, witness: usize, id: u64) -> Option<u64> {
 
 /// Copies the directory of a stopped member, starts it again, and waits until all members have saved that start.
 fn copy_and_restart(cluster: &mut TestCluster, member: usize) -> PathBuf {
-    let id = u64::from_str_radix(&cluster.member_id_hex(member), 16).unwrap();
+    let id = u64::from_str_radix(&cluster.member_id_hex(member), 16).expect("an ID");
     let before = cluster.poll_until("the first mark", || saved_mark(cluster, member, id));
     cluster.terminate(member);
     let copy = cluster.folder().join(format!("copy{member}"));

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use tracing::{debug, error, warn};
 
 use super::hash_comparison::fetch_hash_once_reached;
-use crate::cluster::replicas::runs_kvorum;
 use crate::peer::hashes::Urgency;
+use crate::peer::rpc::runs_kvorum;
 use crate::{MemberHandle, MonotonicClock};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
