@@ -105,7 +105,7 @@ impl ParsedCommandLine {
             );
             return self.add_usage_error(
                 text,
-                "give it once; separate the items of a list with commas",
+                "give it once; only a flag that takes a list, as --help shows, takes several values with commas",
             );
         }
         let parse = |config: &mut Config| flag.kind.parse_into(config, value);

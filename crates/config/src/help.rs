@@ -21,7 +21,8 @@ pub(super) const USAGE: &str = "Usage:
     Report what would keep a member with these flags from starting. Safe beside a running member.
 
   etcd --config-file FILE
-    Start a member from a YAML or JSON file. All other flags and all variables are then ignored.
+    Start a member from a YAML or JSON file. etcd's other flags and variables are then ignored,
+    and most --kvorum-* settings beside the file stop the start.
     Durations in the file are integer nanoseconds: 600000000000 is ten minutes.
 
 Environment:

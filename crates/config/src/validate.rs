@@ -66,7 +66,7 @@ pub(super) fn validate_config(config: &Config, lines: &mut Vec<LogLine>) -> Vec<
     check_bootstrap_and_discovery_flags(config, &mut found);
     check_raft_timing(config, &mut found);
     check_recovery(config, &mut found);
-    check_backup_url_for_comment(config, &mut found);
+    check_backup_url_for_extras(config, &mut found);
     if !config.listen_client_urls.is_empty() && config.advertise_client_urls.is_empty() {
         found.add(
             InvalidConfig::ADVERTISE_MISSING,
@@ -109,9 +109,16 @@ impl Problems {
 }
 
 /// systemd turns `"s3://backups/prod" #nightly` into a URL with another prefix, where no restore would look.
-fn check_backup_url_for_comment(config: &Config, found: &mut Problems) {
+fn check_backup_url_for_extras(config: &Config, found: &mut Problems) {
     let url = &config.kvorum_backup_url;
     let has_word = (url.split('#').skip(1)).any(|it| it.starts_with(char::is_alphabetic));
+    // The whole list would be taken for the path of the first.
+    if url.split(',').skip(1).any(|it| it.contains("://")) {
+        found.add(
+            "--kvorum-backup-url has several URLs, but a member writes to only one",
+            "give one URL; different members may have different ones",
+        );
+    }
     let is_folder = std::path::Path::new(url.trim_start_matches("file://")).exists();
     if has_word && !is_folder && config.config_file.is_empty() {
         found.add(

@@ -34,21 +34,23 @@ pub struct SingleMemberServer {
     previous_log: Vec<String>,
 }
 
-/// Lets a test override a `--kvorum-NAME=VALUE` with a later one, as it can with etcd's flags. The server refuses two.
+/// Lets a test override a `--kvorum-*` flag with a later one, as it can with etcd's flags. The server refuses two.
 pub(crate) fn without_overridden_flags<'a>(
     flags: impl IntoIterator<Item = &'a String>,
 ) -> Vec<&'a String> {
-    let mut kept: Vec<&String> = Vec::new();
-    for flag in flags {
-        if let Some((name, _)) = flag
-            .split_once('=')
-            .filter(|_| flag.starts_with("--kvorum-"))
-        {
-            kept.retain(|it| it.split('=').next() != Some(name));
+    let mut settings: Vec<Vec<&String>> = Vec::new();
+    for word in flags {
+        match settings.last_mut() {
+            Some(last) if !word.starts_with('-') => last.push(word),
+            _ => {
+                let name = word.split('=').next();
+                let is_own = word.starts_with("--kvorum-");
+                settings.retain(|it| !is_own || it[0].split('=').next() != name);
+                settings.push(vec![word]);
+            }
         }
-        kept.push(flag);
     }
-    kept
+    settings.concat()
 }
 
 impl SingleMemberServer {

@@ -35,6 +35,7 @@ mod small_file;
 pub mod snapshot_slot;
 pub mod spare;
 pub mod start;
+mod start_marker;
 pub mod stop;
 pub mod times;
 pub mod trial;

@@ -139,3 +139,11 @@ fn location_with_an_attached_comment_is_refused() {
         assert!(error.is_none_or(|it| it.contains("comment")));
     }
 }
+
+/// Guards against a backup below the folder `a,file:`.
+#[test]
+fn list_of_backup_urls_is_refused() {
+    let exit = parse(&["--kvorum-backup-url=file:///a,file:///b"], &[]).unwrap_err();
+    assert!(validation_error(&exit).contains("several URLs"));
+    parse_valid(&["--kvorum-backup-url=file:///a,b"]);
+}

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const RELEASE: (u32, u32) = (3, 7);
 
 /// The commands and flags that only our etcdctl has.
-const EXTENSIONS: [&str; 18] = [
+const EXTENSIONS: [&str; 19] = [
     "export",
     "import",
     "status",
@@ -44,6 +44,7 @@ const EXTENSIONS: [&str; 18] = [
     "--from",
     "-i, --identity",
     "--if-lock",
+    "--allow-stale",
     "--kind",
     "-n, --namespace",
 ];
@@ -145,10 +146,10 @@ fn without_extensions(output: &str) -> String {
         .split_inclusive('\n')
         .filter(|line| !is_extension(line))
         .collect();
-    if !kept.contains("help for del\n") {
+    if !kept.contains("help for del\n") && !kept.contains("help for save\n") {
         return kept;
     }
-    // `--if-lock` is the longest flag of `del`, so it moves the descriptions.
+    // `--if-lock` and `--allow-stale` are the longest flags of their commands, so they move the descriptions.
     kept.split_inclusive(' ')
         .filter(|word| *word != " ")
         .collect()

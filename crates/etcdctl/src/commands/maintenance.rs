@@ -229,7 +229,8 @@ pub(super) const SNAPSHOT: CommandSpec<EtcdctlAction> = CommandSpec {
             flags: &[FlagSpec::switch(
                 "allow-stale",
                 "Also save the data of a member that has had no quorum since its start",
-            )],
+            )
+            .extension()],
             action: Some(|line| Box::pin(snapshot::save(line))),
             ..CommandSpec::NONE
         },

@@ -14,13 +14,13 @@ use tracing::warn;
 use crate::cluster::ClusterMember;
 use crate::history::{self, HistoryFiles};
 use crate::small_file;
+use crate::start_marker::{FORCE_MARKER, REMOVAL_MARKER};
 
 const FORMAT: &str = "kvorum-admission 1";
 const RECORD: &str = "admission";
 const REJOIN_KEY: &str = "rejoin-key";
 const TEMPORARY: &str = "admission.tmp";
 pub(crate) const ARCHIVE_PREFIX: &str = "replaced-";
-pub(crate) const FORCE_MARKER: &str = "forced";
 pub(crate) const RESTORE_RECORD: &str = "restores";
 pub(crate) const RESTORE_SCRATCH: &str = "restore.new";
 const STATE: &str = "state";
@@ -213,7 +213,7 @@ impl<V: Vfs> HistoryFiles<V> {
         // `--wal-dir` may name a directory with other contents, even the data directory. If it names `member`, the rest of
         // that has to go too, or the new data could not take its place.
         if directory == self.wal && directory != self.member {
-            return name.ends_with(".wal") || name == history::FILE_NAME;
+            return name.ends_with(".wal") || [history::FILE_NAME, REMOVAL_MARKER].contains(&name);
         }
         !NAMES_LEFT_IN_PLACE.contains(&name)
             && !name.starts_with(ARCHIVE_PREFIX)

@@ -18,7 +18,7 @@ mod leader;
 mod messages;
 
 pub use applicant::{Applicant, ApplicantAction, DataOrigin, JoinFlags, OldData};
-pub(crate) use files::{ARCHIVE_PREFIX, FORCE_MARKER, RESTORE_RECORD, RESTORE_SCRATCH};
+pub(crate) use files::{ARCHIVE_PREFIX, RESTORE_RECORD, RESTORE_SCRATCH};
 pub use files::{AdmissionRecord, AdmissionStage};
 pub use leader::{AdmissionPolicy, LeaderDecision, LeaderView};
 pub use messages::{DEFAULT_TOKEN, JoinAnswer, JoinRequest, JoinStep};

@@ -7,7 +7,7 @@ use kvorum_storage::segment::{Segment, SegmentChunk, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
 use crate::history::{HistoryError, HistoryFiles, HistoryRecord, StartMarks};
-use crate::repair::{REMOVAL_MARKER, create_marker};
+use crate::start_marker::StartMarker;
 
 /// Bytes of a segment to encode or write per step.
 const STEP_BYTES: usize = 256 << 10;
@@ -199,8 +199,7 @@ impl<V: Vfs> StateJobExecutor<V> {
                 Ok(StateJobDone::Noted)
             }
             StateJob::Removal => {
-                let state = self.directory.path();
-                let record = |it: &HistoryFiles<V>| create_marker(&it.vfs, state, REMOVAL_MARKER);
+                let record = |files| StartMarker::Removed.create(files);
                 // The member is stopping anyway, and its exit status has to say that it was removed.
                 if let Some(Err(error)) = self.history.as_ref().map(record) {
                     tracing::warn!(%error, "cannot record that this member was removed; do not start it again");

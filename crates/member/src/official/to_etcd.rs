@@ -12,14 +12,15 @@ use kvorum_storage::wal::{self, AppendTicket};
 
 use super::take_over::clean_up_interrupted_conversion;
 use super::{
-    ConversionError, DATABASE, SNAP, STATE, offline_identity, rename, snap, snap_directory, space,
-    sync_directory, sync_wal, unused_numbered_name,
+    ConversionError, DATABASE, SNAP, STATE, exists, offline_identity, rename, snap, snap_directory,
+    space, sync_directory, sync_wal, unused_numbered_name,
 };
 use crate::backend::{BackendEncoder, BackendExport, BackendSizer};
 use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
 use crate::history::HistoryFiles;
 use crate::known_divergence::KnownDivergence;
+use crate::start_marker::{COPY_MARKER, REMOVAL_MARKER};
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -64,6 +65,11 @@ pub fn migrate_to_etcd<V: Vfs>(
     let divergence = KnownDivergence::find(files, local.member);
     if let Some(divergence) = divergence.map_err(ConversionError::wrap_io_error(&state, "list"))? {
         return Err(divergence.into());
+    }
+    for marker in [COPY_MARKER, REMOVAL_MARKER] {
+        if exists(vfs, &state.join(marker))? {
+            return Err(ConversionError::Retired(marker));
+        }
     }
     let directory = CheckpointDir::new(vfs.clone(), state.clone());
     let recovered = wal::RecoveredRaftState {

@@ -25,12 +25,13 @@ use kvorum_storage::checkpoint::CheckpointFileError;
 use crate::checkpoint::{OpenError, ReceiveError};
 use crate::official::ConversionError;
 
+pub use crate::start_marker::COPY_MARKER;
 pub use offer::{StateOffer, StateRefusal, StateRequest, offer_state};
 pub(crate) use plan::known_peers;
 pub use plan::{RepairPlan, is_repairable};
 pub use records::{
-    COPY_MARKER, DAMAGE_MARKER, Defect, REMOVAL_MARKER, REPAIRS_PER_DAY_MAX, RepairRecords,
-    UNREPAIRED_MARKER, create_marker, record_hash_verdict,
+    DAMAGE_MARKER, Defect, REPAIRS_PER_DAY_MAX, RepairRecords, UNREPAIRED_MARKER, create_marker,
+    record_hash_verdict,
 };
 pub(crate) use staging::KEPT_STATE;
 pub use staging::{IncomingState, STAGED_STATE, install_staged_state};

@@ -14,10 +14,6 @@ use crate::official::{ConversionError, exists, list_if_present, sync_directory, 
 
 /// The file that records [`Defect::Damage`].
 pub const DAMAGE_MARKER: &str = "damaged";
-/// Marks a data directory whose member was found running elsewhere, or has acknowledged more than it holds.
-pub const COPY_MARKER: &str = "is-a-copy";
-/// Marks a data directory whose member has learned that it was removed from its cluster.
-pub const REMOVAL_MARKER: &str = "removed";
 /// Takes the place of [`DAMAGE_MARKER`] when the member starts without a repair, until a scrub finds no damage.
 pub const UNREPAIRED_MARKER: &str = "damage-unrepaired";
 /// Followed by the log index of a divergence that the default comparison of hashes has found.

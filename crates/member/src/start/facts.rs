@@ -23,11 +23,10 @@ use crate::official::{
 };
 use crate::quota::Quota;
 use crate::recovery::RecoveryToken;
-use crate::repair::{
-    COPY_MARKER, Defect, KEPT_STATE, REMOVAL_MARKER, RepairError, RepairRecords, STAGED_STATE,
-};
+use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
 use crate::rescue::ForceNewClusterError;
 use crate::restore::{RestoreIdentity, RestoreRecord};
+use crate::start_marker::StartMarker;
 
 /// The settings that steer a start.
 #[derive(Clone, Debug)]
@@ -89,7 +88,7 @@ pub struct DiskFacts {
     pub is_copy: bool,
     /// An earlier process has learned that this member was removed from its cluster.
     pub is_removed: bool,
-    /// `member/forced`.
+    /// What earlier starts have done with `--force-new-cluster`.
     pub force: ForceRecord,
     /// The defect that an earlier process has found in the checkpoint.
     pub defect: Option<Defect>,
@@ -198,11 +197,15 @@ impl DiskFacts {
         // Also a restore that only the peers have carried out shows that the cluster has data.
         let has_restored = restores.as_ref().is_ok_and(|it| !it.finished.is_empty());
         let admission = files.load_admission();
+        let is_removed = StartMarker::Removed.exists(files);
         Ok(Self {
             restores: restores.map_err(|error| Refusal::RestoreRecord(Arc::new(error))),
             admission: admission.map_err(|error| Refusal::admission_files(member, error)),
             is_copy: exists(vfs, &state.join(COPY_MARKER))?,
-            is_removed: exists(vfs, &state.join(REMOVAL_MARKER))?,
+            is_removed: is_removed.map_err(ConversionError::wrap_io_error(
+                member,
+                "read the markers of",
+            ))?,
             force: ForceRecord::read(files)?,
             defect: RepairRecords::read(vfs, &state)?.defect,
             staged_repair: exists(vfs, &staged)?.then_some(exists(vfs, &staged_manifest)?),

@@ -1,15 +1,13 @@
 //! Lets `--force-new-cluster` take effect once, although the flag tends to stay in the settings.
 //!
 //! Each launch with the flag leaves the empty file `member/forced`, and a start without the flag removes it. That includes
-//! a launch that founds or joins a cluster: the flag is then a leftover, and the next restart must not act on it. The file
-//! is outside `member/state`, so that it outlasts a repair and a replacement.
+//! a launch that founds or joins a cluster: the flag is then a leftover, and the next restart must not act on it.
 
 use kvorum_storage::vfs::Vfs;
 
-use crate::admission::FORCE_MARKER;
 use crate::history::{HistoryFiles, SavedHistory};
-use crate::official::{self, ConversionError, exists};
-use crate::repair::create_marker;
+use crate::official::{self, ConversionError};
+use crate::start_marker::StartMarker;
 
 /// What earlier starts have done with `--force-new-cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +23,11 @@ pub enum ForceRecord {
 impl ForceRecord {
     pub(super) fn read<V: Vfs>(files: &HistoryFiles<V>) -> Result<Self, ConversionError> {
         let HistoryFiles { vfs, member, .. } = files;
-        if !exists(vfs, &member.join(FORCE_MARKER))? {
+        let is_marked = StartMarker::Forced.exists(files);
+        if !is_marked.map_err(ConversionError::wrap_io_error(
+            member,
+            "read the markers of",
+        ))? {
             return Ok(Self::Armed);
         }
         // The history says so until the removal of the other members is durable.
@@ -37,17 +39,5 @@ impl ForceRecord {
             true => Self::Unfinished,
             false => Self::Used,
         })
-    }
-
-    pub(super) fn mark_used<V: Vfs>(files: &HistoryFiles<V>) -> Result<(), ConversionError> {
-        create_marker(&files.vfs, &files.member, FORCE_MARKER)
-    }
-
-    pub(super) fn arm<V: Vfs>(files: &HistoryFiles<V>) -> Result<(), ConversionError> {
-        let HistoryFiles { vfs, member, .. } = files;
-        if exists(vfs, &member.join(FORCE_MARKER))? {
-            official::remove_file(vfs, &member.join(FORCE_MARKER))?;
-        }
-        official::sync_directory(vfs, member)
     }
 }

@@ -13,7 +13,6 @@ use kvorum_storage::wal::{
 };
 use tracing::{info, warn};
 
-use super::force_once::ForceRecord;
 use super::plan::Launch;
 use super::refusal::Refusal;
 use super::steps::Start;
@@ -25,7 +24,8 @@ use crate::core::Core;
 use crate::history::{HistoryFiles, HistoryRecord, HistoryStamp};
 use crate::lease::LeaseDeadlines;
 use crate::official::{self, SNAP, STATE, TakeoverOutcome};
-use crate::repair::{DAMAGE_MARKER, REMOVAL_MARKER, UNREPAIRED_MARKER};
+use crate::repair::{DAMAGE_MARKER, UNREPAIRED_MARKER};
+use crate::start_marker::StartMarker;
 use crate::{checkpoint, rescue};
 
 /// What a [`Core`] needs besides the data.
@@ -139,18 +139,17 @@ impl<V: Vfs> Start<V> {
 
     /// Uses up `--force-new-cluster`, and forgets a removal that the planner has found to be overruled.
     fn record_launch(&self, history: &HistoryRecord) -> Result<(), Refusal> {
-        let HistoryFiles { vfs, member, .. } = &self.files;
         if self.settings.forces_new_cluster {
             if history.is_forking {
                 // This comes first, so that a start after a crash sees that the flag has not had its effect yet.
                 self.files.save_if_changed(history)?;
             }
-            ForceRecord::mark_used(&self.files)?;
+            let created = StartMarker::Forced.create(&self.files);
+            created.map_err(self.failed("change the markers of"))?;
         }
         if self.disk.is_removed {
-            let state = member.join(STATE);
-            official::remove_file(vfs, &state.join(REMOVAL_MARKER))?;
-            official::sync_directory(vfs, &state)?;
+            let removed = StartMarker::Removed.remove(&self.files);
+            removed.map_err(self.failed("change the markers of"))?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@
 
 use kvorum_proto::ids::MemberId;
 
-use super::facts::{Answers, Contents, Data, StartSettings};
+use super::facts::{Answers, Contents, Data, DiskFacts, StartSettings};
 use super::peers::NewMember;
 use super::plan::{Launch, Preparation, Step};
 use super::refusal::Refusal;
@@ -191,7 +191,7 @@ impl Neighbour {
 /// Holds back a `step` that makes the member new to its cluster, until the neighbours' answers allow it.
 pub(super) fn screen(
     step: Step,
-    contents: &Contents,
+    (disk, contents): (&DiskFacts, &Contents),
     settings: &StartSettings,
     answers: &Answers,
 ) -> Result<Step, Refusal> {
@@ -207,9 +207,7 @@ pub(super) fn screen(
             arrival
         }
         // A forced cluster has no other members.
-        (Step::Prepare(Preparation::TakeOver), Data::Member(member))
-            if !settings.forces_new_cluster =>
-        {
+        (Step::Prepare(Preparation::TakeOver), Data::Member(member)) if !settings.forces(disk) => {
             let own = member.history.owner.node;
             Arrival::new(ArrivalKind::Takeover, own, member.membership.members())
         }

@@ -12,7 +12,7 @@ use crate::admission::{AdmissionStage, DataOrigin, JoinFlags};
 use crate::cluster::{ClusterMember, SettingsConflict};
 use crate::history::HistoryStamp;
 use crate::known_divergence::KnownDivergence;
-use crate::official::UNFINISHED_RESTORE;
+use crate::official::{ConversionError, UNFINISHED_RESTORE};
 use crate::recovery::RecoveryError;
 use crate::repair::{Defect, RepairError};
 use crate::restore::RestoreStage;
@@ -95,7 +95,8 @@ pub fn next_step(disk: &DiskFacts, settings: &StartSettings, answers: &Answers) 
         return Step::Refuse(refusal);
     }
     let planner = Planner::new(disk, settings, answers);
-    let screened = |it: Planner<'_>| neighbours::screen(it.step()?, it.contents, settings, answers);
+    let screened =
+        |it: Planner<'_>| neighbours::screen(it.step()?, (disk, it.contents), settings, answers);
     let data_step = || planner.map_or(Ok(Step::ReadData), screened);
     restore_step(disk, settings).unwrap_or_else(|| data_step().unwrap_or_else(Step::Refuse))
 }
@@ -290,6 +291,11 @@ impl<'a> Planner<'a> {
                 let error = RecoveryError::Diverged(KnownDivergence::Outvoted(index));
                 return Err(Refusal::Recovery(error.into()));
             }
+            // It would remove the members that have the right data, and then serve none itself.
+            (Some(Defect::Divergence(index)), _) if self.settings.forces(self.disk) => {
+                let divergence = KnownDivergence::Outvoted(index);
+                return Err(ConversionError::from(divergence).into());
+            }
             // The others may need this member's vote. Checksums keep it from serving damaged data, and will find the
             // damage again. The marker of a divergence stays, and keeps it from serving any.
             _ => {}
@@ -351,7 +357,9 @@ impl<'a> Planner<'a> {
     /// Whether the member was removed, and is not the survivor of a recovery or a forced new cluster, now or before.
     fn stays_removed(&self, member: &MemberData) -> bool {
         let mut members = member.membership.members();
+        // Data that has just been restored may lie beside the marker of an earlier member.
         self.disk.is_removed
+            && member.origin == DataOrigin::Cluster
             && members.any(|it| it.id() != member.history.owner.node)
             && !self.settings.forces(self.disk)
             && !self.has_valid_token()

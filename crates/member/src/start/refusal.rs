@@ -74,9 +74,9 @@ pub enum Refusal {
     Copy,
     /// An earlier process has learned of the member's removal. With other removed members it could form the old cluster.
     #[error(
-        "the member has been permanently removed from the cluster; to use this host again, move its data aside and add \
+        "the member has been permanently removed from the cluster; to use this host again, move its data and any --wal-dir aside, and add \
          it as a new member; `etcdutl snapshot save FILE --data-dir DIR` saves that data; if a forced or recovered \
-         member has removed this one by mistake, stop that member, and delete member/state/removed here"
+         member has removed this one by mistake, stop that member, and delete the file `removed` in member/state and any --wal-dir here"
     )]
     Removed,
     /// The checkpoint cannot be opened, and the member may ask no peer.

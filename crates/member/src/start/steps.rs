@@ -9,7 +9,6 @@ use kvorum_storage::wal::{self, OpenWal, WalError};
 use tracing::{info, warn};
 
 use super::facts::{Answers, BackupAnswer, Data, DiskFacts, MemberData, StartSettings};
-use super::force_once::ForceRecord;
 use super::peers::{NewMember, PeerAnswers, Question};
 use super::plan::{Launch, Planner, Preparation, Step, next_step};
 use super::read_data::DataReader;
@@ -21,6 +20,7 @@ use crate::history::{self, HistoryFiles, HistoryRecord};
 use crate::official::{self, ConversionError, STATE, TakeoverOutcome};
 use crate::repair::{RepairError, RepairPlan};
 use crate::restore::RestoreFiles;
+use crate::start_marker::StartMarker;
 use crate::{repair, small_file};
 
 /// A start that is under way.
@@ -262,7 +262,8 @@ impl<V: Vfs> Start<V> {
                 return Ok(());
             }
             Preparation::ArmForce => {
-                ForceRecord::arm(&self.files)?;
+                let removed = StartMarker::Forced.remove(&self.files);
+                removed.map_err(self.failed("change the markers of"))?;
                 info!(
                     "this start is without --force-new-cluster, so that flag will take effect if it is set again"
                 );
@@ -328,11 +329,12 @@ impl<V: Vfs> Start<V> {
             small_file::remove_if_present(vfs, &wal.join(history::FILE_NAME))?;
             vfs.sync_directory(wal)?;
             small_file::remove_if_present(vfs, &member.join(history::FILE_NAME))?;
+            // These describe the data that is set aside, and the flag is meant for the data that has been put here.
+            StartMarker::Forced.remove(&self.files)?;
+            StartMarker::Removed.remove(&self.files)?;
             self.files.clear_admission()
         };
         forget().map_err(self.failed("set the old data aside in"))?;
-        // The flag is meant for the data that has been put here.
-        ForceRecord::arm(&self.files)?;
         let archive = member.join(self.unused_archive_name("by-swap")?);
         official::rename(vfs, &member.join(STATE), &archive)?;
         warn!(directories = ?[archive], "moved the old data aside, because member/snap and the WAL were replaced; delete it once the cluster is healthy");
@@ -344,7 +346,10 @@ impl<V: Vfs> Start<V> {
         official::unused_numbered_name(&self.files.vfs, &self.files.member, &stem)
     }
 
-    fn failed(&self, operation: &'static str) -> impl FnOnce(io::Error) -> ConversionError {
+    pub(super) fn failed(
+        &self,
+        operation: &'static str,
+    ) -> impl FnOnce(io::Error) -> ConversionError {
         ConversionError::wrap_io_error(&self.files.member, operation)
     }
 }

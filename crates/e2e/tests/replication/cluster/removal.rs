@@ -7,7 +7,7 @@ use kvorum_e2e::peers::kvorum_etcdutl_binary;
 use kvorum_e2e::process::run_to_completion;
 
 use crate::faults::lost_quorum::{last_word, plan_on};
-use crate::joining::{TIMEOUT, expect_exit};
+use crate::joining::{TIMEOUT, expect_exit, expect_line};
 use kvorum_e2e::peers::ServerUnderTest::{Kvorum, Official371};
 
 #[test]
@@ -84,6 +84,14 @@ fn removed_members_stay_out_and_their_data_stays_available() {
     save.arg("--data-dir").arg(cluster.data_directory(1));
     let saved = run_to_completion(&mut save, "", TIMEOUT);
     assert_eq!(saved.code, Some(0), "{saved:?}");
+    // etcd would not know of the removal.
+    let mut convert = Command::new(kvorum_etcdutl_binary());
+    convert.args(["migrate", "--to-etcd=3.7", "--data-dir"]);
+    let refused = run_to_completion(convert.arg(cluster.data_directory(1)), "", TIMEOUT);
+    assert!(
+        refused.stderr.contains("member/state/removed"),
+        "{refused:?}"
+    );
     let (_, plan) = plan_on(&mut cluster, 1);
     for (member, flag) in [(1, last_word(&plan)), (2, "--force-new-cluster")] {
         cluster.add_flags(member, &[flag]);
@@ -101,4 +109,29 @@ fn removed_members_stay_out_and_their_data_stays_available() {
         );
         cluster.kill(member);
     }
+}
+
+/// A young member needs only its WAL to start, so that must know what the emptied data directory knew.
+#[test]
+fn wal_directory_remembers_the_removal_and_the_used_flag() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    for member in 0..3 {
+        cluster.add_flags(member, &[&format!("--wal-dir=wal{member}")]);
+    }
+    cluster.launch_all();
+    cluster.put("key", "v");
+    cluster.wait_for_equal_hashes();
+    (0..3).for_each(|member| _ = cluster.terminate(member));
+    cluster.add_flags(0, &["--force-new-cluster"]);
+    cluster.restart(0);
+    cluster.launch(1);
+    expect_exit(&mut cluster, 1, 0, "permanently removed");
+    cluster.terminate(0);
+    (0..2).for_each(|member| cluster.wipe_data(member));
+    cluster.launch(1);
+    expect_exit(&mut cluster, 1, 0, "permanently removed");
+    cluster.launch(0);
+    expect_line(&cluster, 0, "ignoring --force-new-cluster");
 }

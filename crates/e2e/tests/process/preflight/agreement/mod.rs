@@ -150,8 +150,9 @@ fn run_start(cluster: &TestCluster) -> (bool, String) {
         count += 1;
     }
     let exit = process.wait_exit(TIMEOUT).and_then(|it| it.0.code());
+    let is_removed = exit == Some(0) && log.contains("permanently removed");
     assert!(
-        matches!(exit, Some(1 | 2)),
+        matches!(exit, Some(1 | 2)) || is_removed,
         "the start hangs or has crashed:\n{log}"
     );
     (false, log)
