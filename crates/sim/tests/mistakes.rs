@@ -19,14 +19,15 @@ fn run_seeds(drill: FaultDrill, seeds: u64) -> EventCounts {
     counts
 }
 
-/// An empty majority commits an entry before the old members are back; a restore setting is removed after a crash.
+/// An empty majority commits an entry before the old members are back; a restore setting is removed after a crash; an old
+/// copy has a later term than the only member that may lead.
 #[test]
 fn rare_mistakes_are_survived() {
     let options = RunOptions {
         drill: Some(FaultDrill::Mistakes),
         ..RunOptions::default()
     };
-    for seed in [515_992, 518_365, 518_999] {
+    for seed in [1_928, 1_958, 515_992, 518_365, 518_999] {
         let report = run_with_options(seed, &options, false);
         assert_eq!(report.violations, [], "seed {seed}");
     }

@@ -599,7 +599,12 @@ impl Site {
             let process = host.process.as_ref();
             format!(
                 "{:?}",
-                process.map(|it| (it.core.history(), it.core.conf_state()))
+                process.map(|it| (
+                    it.core.history(),
+                    it.core.conf_state(),
+                    it.core.status(),
+                    it.core.last_entry_term()
+                ))
             )
         };
         let details: Vec<_> = self.hosts[..self.founders].iter().map(describe).collect();

@@ -214,13 +214,14 @@ impl Consensus {
         if report.asks {
             self.send_start_report(&self.start_report(false), from);
         }
+        // A copy may have seen that term, and must not help the leader of an earlier one. A member without a leader must
+        // campaign beyond it, and no copy would tell it so by a rejection.
+        let raft = &mut self.node.raft;
+        let is_free = self.starts.copy.is_some() || raft.leader_id == raft::INVALID_ID;
+        if is_free && report.term > raft.term {
+            raft.become_follower(report.term, raft::INVALID_ID);
+        }
         if let Some(copy) = &mut self.starts.copy {
-            // The copy may have seen that term, and must not help the leader of an earlier one.
-            if report.term > self.node.raft.term {
-                self.node
-                    .raft
-                    .become_follower(report.term, raft::INVALID_ID);
-            }
             copy.on_report(from, report);
         }
     }
