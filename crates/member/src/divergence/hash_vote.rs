@@ -76,6 +76,10 @@ pub fn judge_own_hash(
     if differing.is_empty() {
         return HashVerdict::Equal;
     }
+    // A later compaction hides whether there were live keys, without which healthy members may differ.
+    if ours.revision < keys.compact_revision() {
+        return HashVerdict::Unknown;
+    }
     votes.insert(local, own_vote);
     match tally_votes(membership, &votes) {
         // An only voter is a majority, but against its learner that is one word against another.
