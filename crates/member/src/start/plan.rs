@@ -148,7 +148,7 @@ impl<'a> Planner<'a> {
         if self.contents.is_swapped {
             return Ok(Step::Prepare(Preparation::SetStateAside));
         }
-        // This comes before all refusals, which the flag may be the way out of.
+        // This comes before the refusals below, because a forced start may be their remedy.
         if !self.settings.forces_new_cluster && self.disk.force != ForceRecord::Armed {
             return Ok(Step::Prepare(Preparation::ArmForce));
         }

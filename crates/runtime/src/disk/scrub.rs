@@ -61,6 +61,7 @@ impl Scrubber {
                 next_file_check = now + self.interval.min(FILE_CHECK_INTERVAL);
             }
             if now < next_step {
+                // The scrub is paced, and the check of the files must not wait for its next step.
                 kvorum_threads::sleep(next_step.min(next_file_check) - now);
                 continue;
             }

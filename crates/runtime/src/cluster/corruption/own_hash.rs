@@ -33,6 +33,7 @@ pub(super) struct OutvotedHash {
 pub(super) async fn compare_hashes_until_outvoted(member: &MemberHandle) -> Option<OutvotedHash> {
     let (mut audit, clock) = (HashAudit::default(), MonotonicClock::start());
     while !member.is_stopping() {
+        // A round falls due by time, a snapshot or a compaction, and the audit learns of all three by polling.
         sleep(POLL_INTERVAL).await;
         let is_alone = member.read_view().cluster.membership.members().count() < 2;
         if is_alone {

@@ -57,6 +57,7 @@ async fn quarantine(member: &MemberHandle, is_hash_verdict: bool) {
         let local = member.identity().member;
         needs_alarm = needs_alarm && !alarm::raise_corrupt_alarm(member, local).await;
         hand_over_leadership(member).await;
+        // The alarm needs a quorum, and this member may be elected again, so both are repeated.
         sleep(RETRY_INTERVAL).await;
     }
 }

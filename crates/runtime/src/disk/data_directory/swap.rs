@@ -60,7 +60,7 @@ impl DataDirectory {
     #[must_use]
     pub fn put_wal_files_back(&self) -> Option<String> {
         let vfs = &self.files.vfs;
-        // Whoever deletes the whole directory does not want a part of it back.
+        // If the whole directory was deleted, no single file is put back.
         if vfs.find_swapped_directory().is_some() {
             return None;
         }

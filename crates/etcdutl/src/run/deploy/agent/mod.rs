@@ -254,6 +254,7 @@ fn lock_host() -> Outcome<File> {
             Ok(()) => return Ok(file),
             Err(TryLockError::Error(error)) => return Err(failed("lock", &path)(error)),
             Err(TryLockError::WouldBlock) if start.elapsed() < LOCK_TIMEOUT => {
+                // A blocking lock has no time limit, so poll.
                 std::thread::sleep(LOCK_RETRY_INTERVAL);
             }
             Err(TryLockError::WouldBlock) => {
