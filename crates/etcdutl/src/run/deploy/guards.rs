@@ -40,8 +40,14 @@ pub(super) fn review_host(run: &Run, host: &HostView) -> Findings {
     }
     let (lost, rejected) = (lost_names(run, host), facts.rejected_lines.join(" "));
     let refusal = guard_service(run.task, host).or_else(|| guard_data(run.task, facts));
+    // A line that the member already runs with may have been deprecated by an upgrade of systemd.
+    let newly_rejected = if facts.does_drop_in_change {
+        &rejected
+    } else {
+        ""
+    };
     found.refusal =
-        refusal.or_else(|| guard_routine(&lost, &rejected).filter(|_| run.task.is_routine()));
+        refusal.or_else(|| guard_routine(&lost, newly_rejected).filter(|_| run.task.is_routine()));
     found.refusal = found.refusal.or_else(|| guard_against_old_copy(run, host));
     if found.refusal.is_some() {
         return found;

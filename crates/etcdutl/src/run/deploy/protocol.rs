@@ -142,7 +142,7 @@ pub(super) struct Facts {
     pub(super) temporary_folders: Vec<String>,
     /// The files in the member's directory that a setting names, and that it would lack.
     pub(super) missing_files: Vec<String>,
-    /// What systemd says about the lines of `service.conf` that it would skip.
+    /// What systemd says about the lines of `service.conf` that it would skip, or that are deprecated.
     pub(super) rejected_lines: Vec<String>,
     /// The drop-ins that take precedence over ours, each with the names that both assign.
     pub(super) later_drop_ins: BTreeMap<String, Vec<String>>,

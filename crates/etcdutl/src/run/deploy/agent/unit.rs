@@ -152,8 +152,8 @@ pub(super) fn run_in_copy(text: &str, flag: &str, lines: &[String]) -> Outcome<(
     ))
 }
 
-/// systemd skips a line such as `MemoryMax=4GB`, and runs the member without a limit. Only its log tells that from a
-/// line that is merely deprecated. `scratch` is the path for a unit file.
+/// systemd skips a line such as `MemoryMax=4GB`, and runs the member without a limit. Returns its complaints about the
+/// lines of `drop_in`, whatever they say. `scratch` is the path for a unit file.
 pub(super) fn find_rejected_lines(drop_in: &str, scratch: &str) -> Outcome<Vec<String>> {
     if drop_in.is_empty() {
         return Ok(Vec::new());
@@ -164,13 +164,15 @@ pub(super) fn find_rejected_lines(drop_in: &str, scratch: &str) -> Outcome<Vec<S
         .output();
     let log = verified.map_err(failed("run", "systemd-analyze"))?.stderr;
     let log = String::from_utf8_lossy(&log);
-    let messages = log
-        .lines()
-        .filter_map(|it| Some(it.strip_prefix(scratch)?.split_once(": ")?.1));
-    Ok(messages
-        .filter(|it| it.to_lowercase().contains("ignoring"))
-        .map(str::to_owned)
-        .collect())
+    // Only a complaint about one line begins with the file and the line's number.
+    let complaint = |line: &str| {
+        let (number, text) = line
+            .strip_prefix(scratch)?
+            .strip_prefix(':')?
+            .split_once(": ")?;
+        number.parse::<u32>().ok().map(|_| text.to_owned())
+    };
+    Ok(log.lines().filter_map(complaint).collect())
 }
 
 /// Finds the drop-ins that systemd reads after ours, such as that of `systemctl edit`, and that assign the same names.

@@ -186,7 +186,8 @@ fn guards_refuse_or_warn_before_any_step() {
         (Update, |_, h| _ = h[0].wanted.remove("ETCD_QUOTA"), "has ETCD_QUOTA, which the directory lacks"),
         (Update, |r, h| { h[0].wanted.remove("ETCD_QUOTA"); r.set_names.insert("ETCD_QUOTA".into()); }, ""),
         (Restore, |_, h| _ = h[0].wanted.remove("ETCD_QUOTA"), "warning: loses ETCD_QUOTA"),
-        (Update, |_, h| h[0].facts.rejected_lines.push("bad".into()), "systemd rejects"),
+        (Update, |_, h| { h[0].facts.rejected_lines.push("bad".into()); h[0].facts.does_drop_in_change = true; }, "systemd rejects"),
+        (Update, |_, h| h[0].facts.rejected_lines.push("old".into()), "warning: systemd rejects"),
         (Restore, |_, h| h[0].facts.rejected_lines.push("bad".into()), "warning: systemd rejects"),
         (Update, |_, h| h[0].facts.has_task = true, "warning: has not finished"),
         // An old copy of the directory takes back no value, no removal and no file, in any task.
