@@ -104,6 +104,15 @@ an installation, so it must never conclude that something does not exist. With a
 {{- fail (printf "extraEnv cannot set %s: put its flag into extraArgs" .name) }}
 {{- end }}
 {{- end }}
+{{- /* The server refuses two values for one of its own flags, which would show only in the log of a crashing pod. */}}
+{{- $seen := dict }}
+{{- range (include "kvorum.internal.memberPod" . | fromYaml | dig "spec" "containers" list | first).args }}
+{{- $flag := regexFind "^--kvorum-[a-z-]+=" . }}
+{{- if and $flag (ne (get $seen $flag | default .) .) }}
+{{- fail (printf "extraArgs has %s, but the members already get %s: give it once, and use the chart's value if it has one" . (get $seen $flag)) }}
+{{- end }}
+{{- $_ := set $seen $flag . }}
+{{- end }}
 {{- range keys (.Values.jobLabels | default dict) }}
 {{- if regexMatch "^app.kubernetes.io/(name|instance)$" . }}
 {{- fail (printf "jobLabels cannot set %s, by which the chart finds its pods" .) }}
