@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::{fmt, fs, io};
 
 /// The second file has the volumes that `etcdutl deploy` has seen, however they are mounted.
@@ -11,6 +11,8 @@ const TABLES: [(&str, &str); 2] = [
     ("/etc/kvorum-mounts", "/etc/kvorum-mounts lists it"),
 ];
 const UNIT_DIRECTORY: &str = "/etc/systemd/system";
+/// Linux follows this many links in one path.
+const LINKS_MAX: usize = 40;
 
 /// A path at which a volume should be mounted. Its `Display` says that it is not.
 #[derive(Clone, Debug)]
@@ -100,14 +102,37 @@ impl ExpectedMounts {
     pub fn find_missing(&self, root: &Path) -> Option<&ExpectedMount> {
         let root = &std::path::absolute(root).ok()?;
         let (real, actual) = (resolve(root), mount_point_of(root));
-        // Only paths above the folder are resolved: another one may be a share that hangs.
-        let is_above = |path: &Path| real.starts_with(path) || root.starts_with(path);
         let is_bare = |path: &Path| {
-            let path = is_above(path).then(|| resolve(path));
-            path.is_some_and(|it| real.starts_with(&it) && !actual.starts_with(&it))
+            let path = match root.starts_with(path) {
+                true => Some(resolve(path)).filter(|it| real.starts_with(it)),
+                false => resolve_towards(path, &real, LINKS_MAX),
+            };
+            path.is_some_and(|it| !actual.starts_with(&it))
         };
         self.0.iter().find(|it| is_bare(&it.path))
     }
+}
+
+/// Follows up to `links` links in `path`, and returns the result if that is the link-free path `real` or lies above it.
+/// It only lists the directories above `real`, because a look at any other may hang with a network share.
+fn resolve_towards(path: &Path, real: &Path, links: usize) -> Option<PathBuf> {
+    let (mut reached, mut parts) = (PathBuf::new(), path.components());
+    while let Some(part) = parts.next() {
+        let next = reached.join(part);
+        if part == Component::ParentDir {
+            reached.pop();
+        } else if real.starts_with(&next) {
+            reached = next;
+        } else {
+            let mut entries = fs::read_dir(&reached).ok()?.flatten();
+            let entry = entries.find(|it| it.file_name() == part.as_os_str())?;
+            let target =
+                (entry.file_type().ok()?.is_symlink()).then(|| next.read_link().ok())??;
+            let rest = reached.join(target).join(parts.as_path());
+            return resolve_towards(&rest, real, links.checked_sub(1)?);
+        }
+    }
+    Some(reached)
 }
 
 /// Whether this process runs in a container without a systemd of its own. Nothing acts on the tables there, which come with
@@ -204,6 +229,31 @@ mod tests {
         let path = "/proc/self/root/no-such-share";
         let mounts = listed(&format!("c:/x {path} nfs"));
         assert!(mounts.find_missing(Path::new(path)).is_some());
+    }
+
+    #[test]
+    fn entry_of_fstab_may_name_the_volume_by_another_path_than_the_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path();
+        fs::create_dir_all(root.join("disks/volume")).unwrap();
+        let links = [
+            ("link", "disks/volume"),
+            ("disks/up", "../disks"),
+            ("loop", "loop"),
+        ];
+        for (name, target) in links {
+            std::os::unix::fs::symlink(target, root.join(name)).unwrap();
+        }
+        for (entry, is_missing) in [
+            ("link", true),
+            ("disks/up/volume", true),
+            ("link/other", false),
+            ("loop", false),
+        ] {
+            let mounts = listed(&format!("a {}", root.join(entry).display()));
+            let found = mounts.find_missing(&root.join("disks/volume/etcd"));
+            assert_eq!(found.is_some(), is_missing, "{entry}");
+        }
     }
 
     #[test]
