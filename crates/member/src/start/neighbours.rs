@@ -148,14 +148,15 @@ impl Arrival {
         let has_etcd = neighbours.iter().any(|it| !it.is_kvorum);
         // Beside a voter that runs Kvorum, the flag asks for a read replica, and a voter may have it.
         let has_kvorum_voter = neighbours.iter().any(|it| it.is_kvorum && self.votes(it));
-        if settings.join.serves_as_learner && self.is_voter && has_etcd && !has_kvorum_voter {
+        let is_trial = settings.join.serves_as_learner && has_etcd && !has_kvorum_voter;
+        if is_trial && self.is_voter {
             return Err(Harm::TrialVotes);
         }
         if has_etcd && self.learners > settings.learners_max {
             return Err(Harm::TooManyLearners(self.learners));
         }
-        // A learner raises no alarm, but only a replica or a trial is meant to stay one.
-        if settings.join.serves_as_learner && !self.is_voter {
+        // A learner raises no alarm, but only a replica is sure to stay one: k3s and OpenShift promote a trial unasked.
+        if settings.join.serves_as_learner && !self.is_voter && !is_trial {
             return Ok(());
         }
         neighbours

@@ -19,10 +19,12 @@ const MEDDLING: [&str; 5] = [
 
 pub(super) fn check(release: ServerUnderTest) -> Option<()> {
     let mut cluster = TestCluster::start(&[release], &["--strict-reconfig-check=false"])?;
+    let learner = attach(&mut cluster, &MEDDLING);
+    // The store outgrows the learner's quota.
     for _ in 0..4 {
         cluster.put("large", &"x".repeat(50_000));
     }
-    let learner = attach(&mut cluster, &MEDDLING);
+    wait_for_gauge(&cluster, "backup_revision", write(&cluster));
     let applied = || {
         cluster
             .poll_until("status", || cluster.endpoint_status(0))

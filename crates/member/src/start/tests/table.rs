@@ -536,6 +536,11 @@ fn only_a_newcomer_that_would_do_harm_is_refused() {
         ("etcd's", &[force], &[], "TakeOver TakeOver TakeOver TakeOver TakeOver TakeOver"),
         ("used", &[trial], &[], "Restart Restart Restart Restart Restart Restart"),
     ];
+    // Unlike a replica, a trial may be promoted by a controller.
+    let full_etcd = [neighbour(7, false, QUOTA_BYTES)];
+    let empty = DISKS.iter().find(|it| it.0 == "empty").unwrap().1;
+    let steps = plan_beside(empty, &[existing, trial], (&learner, None), &full_etcd).1;
+    assert_eq!(name(&steps[0]), "!QuotaBelowStore");
     for (disk, settings, lists, expected) in rows {
         check(disk, settings, lists, expected);
     }
