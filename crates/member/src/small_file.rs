@@ -49,3 +49,12 @@ pub(crate) fn create_directory(vfs: &impl Vfs, path: &Path) -> io::Result<()> {
     // Also if it exists: a killed process may not have synced it.
     vfs.sync_directory(parent.unwrap_or(Path::new(".")))
 }
+
+/// Durably creates the empty file `name` in `directory`, unless it exists.
+pub(crate) fn create_empty(vfs: &impl Vfs, directory: &Path, name: &str) -> io::Result<()> {
+    let path = directory.join(name);
+    if !vfs.exists(&path)? {
+        vfs.open(&path, OpenMode::CreateNew { mode: FILE_MODE })?;
+    }
+    vfs.sync_directory(directory)
+}

@@ -6,9 +6,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use kvorum_storage::vfs::{FILE_MODE, OpenMode, Vfs};
+use kvorum_storage::vfs::Vfs;
 
 use crate::history::HistoryFiles;
+use crate::small_file;
 
 /// Marks a data directory whose member was found running elsewhere, or has acknowledged more than it holds.
 pub const COPY_MARKER: &str = "is-a-copy";
@@ -32,14 +33,10 @@ impl StartMarker {
     }
 
     pub(crate) fn create<V: Vfs>(self, files: &HistoryFiles<V>) -> io::Result<()> {
-        for (directory, name) in self.places(files) {
-            if !files.vfs.exists(&directory.join(name))? {
-                let mode = OpenMode::CreateNew { mode: FILE_MODE };
-                files.vfs.open(&directory.join(name), mode)?;
-            }
-            files.vfs.sync_directory(&directory)?;
-        }
-        Ok(())
+        let mut places = self.places(files);
+        places.try_for_each(|(directory, name)| {
+            small_file::create_empty(&files.vfs, &directory, name)
+        })
     }
 
     pub(crate) fn remove<V: Vfs>(self, files: &HistoryFiles<V>) -> io::Result<()> {

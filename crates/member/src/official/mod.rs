@@ -234,7 +234,7 @@ pub enum ConversionError {
     /// The directory has this marker, which keeps Kvorum from starting on it. etcd would not know of that.
     #[error(
         "this member was removed from its cluster, or its data directory is a copy, so etcd could form a second \
-         cluster or lose writes on it; replace the member; to convert it all the same, delete member/state/{0}"
+         cluster or lose writes on it; replace the member; to convert it all the same, delete member/state/{0}, and that file in any --wal-dir"
     )]
     Retired(&'static str),
     /// Kvorum's checkpoint files cannot be read or written.

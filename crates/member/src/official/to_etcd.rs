@@ -20,7 +20,7 @@ use crate::checkpoint::{self, OfflineState, ReplayError};
 use crate::cluster::Version;
 use crate::history::HistoryFiles;
 use crate::known_divergence::KnownDivergence;
-use crate::start_marker::{COPY_MARKER, REMOVAL_MARKER};
+use crate::start_marker::{COPY_MARKER, REMOVAL_MARKER, StartMarker};
 
 /// After a migration to etcd, Kvorum's state directory is kept as a backup named `kvorum-N`.
 const BACKUP_PREFIX: &str = "kvorum";
@@ -66,10 +66,15 @@ pub fn migrate_to_etcd<V: Vfs>(
     if let Some(divergence) = divergence.map_err(ConversionError::wrap_io_error(&state, "list"))? {
         return Err(divergence.into());
     }
-    for marker in [COPY_MARKER, REMOVAL_MARKER] {
-        if exists(vfs, &state.join(marker))? {
-            return Err(ConversionError::Retired(marker));
-        }
+    if exists(vfs, &state.join(COPY_MARKER))? {
+        return Err(ConversionError::Retired(COPY_MARKER));
+    }
+    let is_removed = StartMarker::Removed.exists(files);
+    if is_removed.map_err(ConversionError::wrap_io_error(
+        member,
+        "read the markers of",
+    ))? {
+        return Err(ConversionError::Retired(REMOVAL_MARKER));
     }
     let directory = CheckpointDir::new(vfs.clone(), state.clone());
     let recovered = wal::RecoveredRaftState {

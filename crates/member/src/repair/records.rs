@@ -10,7 +10,8 @@ use kvorum_storage::vfs::Vfs;
 
 use super::RepairError;
 use crate::known_divergence::{MARKER_PREFIX, parse_marker};
-use crate::official::{ConversionError, exists, list_if_present, sync_directory, write_file};
+use crate::official::{ConversionError, list_if_present};
+use crate::small_file;
 
 /// The file that records [`Defect::Damage`].
 pub const DAMAGE_MARKER: &str = "damaged";
@@ -71,10 +72,8 @@ impl Defect {
 /// # Errors
 /// A file operation failed.
 pub fn create_marker<V: Vfs>(vfs: &V, state: &Path, name: &str) -> Result<(), ConversionError> {
-    if !exists(vfs, &state.join(name))? {
-        write_file(vfs, &state.join(name), &[])?;
-    }
-    sync_directory(vfs, state)
+    small_file::create_empty(vfs, state, name)
+        .map_err(ConversionError::wrap_io_error(&state.join(name), "create"))
 }
 
 /// Durably records that the default comparison of hashes has found the divergence at `index`. Call it before
