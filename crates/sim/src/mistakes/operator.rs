@@ -283,6 +283,9 @@ impl Site {
         let copy = self.hosts[index].mounted.copy();
         (0..=self.spare()).for_each(|it| self.stop(it));
         self.recover_from(index);
+        // The recovered member leads, but with none of the later writes of the others.
+        let other = (index + 1) % self.founders;
+        self.plan_recovery(other);
         self.change_host(index, |site| site.hosts[index].mounted = copy);
         self.hosts[index].refused_tokens.clear();
         self.recover_from(index);
