@@ -108,6 +108,10 @@ impl StartPreview {
             let step = start.next_step();
             let text = start.describe(&step);
             name = name_of_step(&step);
+            let defect = start.describe_kept_defect(&step);
+            if let Some((problem, remedy)) = defect.as_deref().and_then(split_off_remedy) {
+                self.data_problems.push(Problem::new(problem, remedy));
+            }
             match step {
                 Step::ReadData if self.examine_data(config, start) => {}
                 Step::ReadData => {

@@ -23,7 +23,9 @@ use crate::official::{
 };
 use crate::quota::Quota;
 use crate::recovery::RecoveryToken;
-use crate::repair::{COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE};
+use crate::repair::{
+    COPY_MARKER, Defect, KEPT_STATE, RepairError, RepairRecords, STAGED_STATE, UNREPAIRED_MARKER,
+};
 use crate::rescue::ForceNewClusterError;
 use crate::restore::{RestoreIdentity, RestoreRecord};
 use crate::start_marker::StartMarker;
@@ -92,6 +94,8 @@ pub struct DiskFacts {
     pub force: ForceRecord,
     /// The defect that an earlier process has found in the checkpoint.
     pub defect: Option<Defect>,
+    /// An earlier start has gone on with damage, and no scrub has cleared that since.
+    pub has_unrepaired_damage: bool,
     /// Whether the state that an interrupted repair has received is complete; `None` without one.
     pub staged_repair: Option<bool>,
     /// A file that shows that the member has had data other than what it has now, or was about to get some.
@@ -208,6 +212,7 @@ impl DiskFacts {
             ))?,
             force: ForceRecord::read(files)?,
             defect: RepairRecords::read(vfs, &state)?.defect,
+            has_unrepaired_damage: exists(vfs, &state.join(UNREPAIRED_MARKER))?,
             staged_repair: exists(vfs, &staged)?.then_some(exists(vfs, &staged_manifest)?),
             earlier_data: find_earlier_data(files)?
                 .or(has_restored.then(|| member.join(RESTORE_RECORD))),

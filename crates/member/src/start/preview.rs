@@ -8,7 +8,9 @@ use super::peers::Question;
 use super::plan::{Launch, Planner, Preparation, Step};
 use super::steps::Start;
 use crate::admission::{DataOrigin, RESTORE_RECORD};
+use crate::repair::Defect;
 use crate::restore::AGAIN;
+use crate::stop::UNREPAIRED_REMEDY;
 
 impl<V: Vfs> Start<V> {
     /// Says what the member does in `step`.
@@ -67,6 +69,19 @@ impl<V: Vfs> Start<V> {
         known.is_some_and(|(planner, member)| planner.conflict(member).is_some())
     }
 
+    /// Describes the defect with which `step` would run the member, and then after a semicolon its remedy.
+    pub fn describe_kept_defect(&self, step: &Step) -> Option<String> {
+        let damage = self.disk.has_unrepaired_damage.then_some(Defect::Damage);
+        let defect = self.disk.defect.or(damage)?;
+        let effect = match defect {
+            Defect::Damage => "is damaged, so it would stop again when it reads the damaged part",
+            Defect::Divergence(_) => "differs from the majority's, so it would serve none",
+        };
+        matches!(step, Step::Launch(Launch::Restart)).then(|| {
+            format!("the member would start without a repair, but its data {effect}; {UNREPAIRED_REMEDY}")
+        })
+    }
+
     /// Changes the facts as `preparation` would, and no file. Returns false if its result cannot be foreseen.
     pub fn assume(&mut self, preparation: Preparation) -> bool {
         let (rejoin, disk) = (self.record_of_removed_member(), &mut self.disk);
@@ -81,6 +96,7 @@ impl<V: Vfs> Start<V> {
                 (contents.is_swapped, disk.admission) = (false, Ok(None));
                 (disk.is_copy, disk.defect, disk.staged_repair) = (false, None, None);
                 (disk.is_removed, disk.force) = (false, ForceRecord::Armed);
+                disk.has_unrepaired_damage = false;
             }
             (Preparation::SetDataAside, contents, _) => {
                 contents.insert(Contents::default()).missing_wal = Some(self.files.wal.clone());
@@ -88,6 +104,7 @@ impl<V: Vfs> Start<V> {
             }
             (Preparation::TakeOver, Some(contents), _) => {
                 (contents.has_etcd_database, disk.defect) = (false, None);
+                disk.has_unrepaired_damage = false;
             }
             _ => return false,
         }

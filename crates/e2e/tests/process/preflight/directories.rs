@@ -40,6 +40,22 @@ fn check_finds_a_damaged_database() {
     assert!(!report.text.contains("remedy: page"), "{}", report.text);
 }
 
+/// The check said "data: ok", because the start goes on.
+#[test]
+fn check_finds_damage_that_no_start_repairs() {
+    let mut server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &[]).expect("Kvorum is built");
+    let mut command = check_command_for_process(server.pid());
+    server.terminate();
+    Report::run(&mut command).assert_exactly(&[]);
+    for marker in ["damaged", "damage-unrepaired"] {
+        let path = server.data_directory().join("member/state").join(marker);
+        fs::write(&path, "").expect("a writable directory");
+        Report::run(&mut command).assert_exactly(&[("data", "its data is damaged")]);
+        fs::remove_file(path).expect("a file");
+    }
+}
+
 #[test]
 fn check_finds_a_disk_too_small_for_the_takeover() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Official351], &[]) else {
