@@ -114,7 +114,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has data that is damaged or differs from a peer's; run etcdctl doctor."
+          summary: "{{ $labels.instance }} has data that is damaged, outdated or misplaced, or differs from a peer's; run etcdctl doctor."
       - alert: KvorumMemberRepaired
         expr: time() - kvorum_repair_last_timestamp_seconds < 3600
         for: 0s

@@ -20,6 +20,7 @@ mod builder;
 mod diversion;
 mod error;
 mod free_ports;
+mod last_snapshot;
 mod limits;
 mod member;
 mod ports;

@@ -11,6 +11,7 @@ use anyhow::{Context as _, anyhow};
 use kvorum_config::{Config, Url};
 use kvorum_logging::format_error_chain;
 use kvorum_member::cluster::Version;
+use kvorum_member::start::{check_volumes, find_hiding_volume};
 use kvorum_metrics::Metrics;
 use kvorum_runtime::admission::Admission;
 use kvorum_runtime::bootstrap::StartContext;
@@ -29,7 +30,7 @@ use crate::error::unusable;
 use crate::member::bootstrap_and_start_member;
 use crate::ports::{self, BoundListeners};
 use crate::security::{ClientPortTlsConfigs, PeerTlsAndDialer, expiry};
-use crate::{free_ports, limits, publish, upkeep};
+use crate::{free_ports, last_snapshot, limits, publish, upkeep};
 
 /// What a member runs in.
 #[derive(Clone, Copy)]
@@ -90,9 +91,10 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
     // At this level, no filter that lets an event through hides the name.
     let threads = ThreadGroup::new(tracing::error_span!("member", name = config.name));
     let (mut directory, mut defects, mut downgrade) = (None, None, None);
+    let mut destroyed = None;
     let outcome = threads.run(|| {
         // The planner would refuse too, but only after directories have been created beneath the mount point.
-        kvorum_member::start::check_volumes(&bootstrap::find_missing_volumes(&config))?;
+        check_volumes(&bootstrap::find_missing_volumes(&config))?;
         for line in data_directory::detect_directory_kind(config.data_dir.as_ref())? {
             line.write();
         }
@@ -106,7 +108,7 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
         if let Host::Binary { on_lock } = owner.host {
             on_lock(defects.clone())?;
         }
-        let served = open_and_serve(config, directory, defects, &threads, owner);
+        let served = open_and_serve(config, directory, defects, &threads, owner, &mut destroyed);
         // The conversion for a downgrade opens the paths again. A swap also explains a failure better than its errors.
         directory.check_for_swap(&threads);
         let reason;
@@ -120,12 +122,15 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
         .as_ref()
         .and_then(DataDirectory::put_wal_files_back);
     // A panic, a swapped directory or a replaced file is the cause of whatever else went wrong.
-    let explained = replaced.or(damage.map(|it| it.to_string()));
+    let explained = destroyed
+        .clone()
+        .or(replaced)
+        .or(damage.map(|it| it.to_string()));
     let outcome = match explained.or(threads.failure()) {
         Some(text) => Err(
             match error.and_then(|it| it.downcast_ref::<SwappedDirectory>()) {
-                Some(swapped) => swapped.clone().into(),
-                None => anyhow!(text),
+                Some(swapped) if destroyed.is_none() => swapped.clone().into(),
+                _ => anyhow!(text),
             },
         ),
         None => outcome.expect("only a panic leaves no outcome"),
@@ -145,13 +150,15 @@ pub(crate) fn run_member(config: Config, owner: &Owner) {
 }
 
 /// Returns why the member stopped, and the target of a downgrade. On every path, the variables are dropped in the
-/// right order: first the member, which stops its core thread, and then the runtimes.
+/// right order: first the member, which stops its core thread, and then the runtimes. `destroyed` gets the explanation if
+/// the WAL file was destroyed.
 fn open_and_serve(
     mut config: Config,
     directory: &DataDirectory,
     defects: &DefectRecorder,
     threads: &ThreadGroup,
     owner: &Owner,
+    destroyed: &mut Option<String>,
 ) -> anyhow::Result<(StopReason, Option<Version>)> {
     // The planner gets the same error, and may be able to cure it.
     let files = directory.files();
@@ -200,6 +207,8 @@ fn open_and_serve(
         bootstrap_and_start_member(directory, &context, clients.handle())?;
     peers.block_on(probes.shutdown());
     defects.apply_records(&running.member)?;
+    let is_unmounted = find_hiding_volume(&bootstrap::find_missing_volumes(&config)).is_some();
+    (running.member).report_data_defect("unmounted", is_unmounted);
     disk_space::spawn_monitor_thread(running.member.clone(), disk);
     let texts = |urls: &[Url]| urls.iter().map(Url::to_string).collect();
     let _ = owner.opened.send(Ok(OpenedMember {
@@ -226,6 +235,9 @@ fn open_and_serve(
             served = serving => served,
         }
     });
+    // The state is gone after the stop, so an orderly one looks at the WAL file too.
+    directory.check_for_swap(threads);
+    *destroyed = last_snapshot::save_if_wal_is_destroyed(directory, &running);
     let member = running.member.clone();
     let reason = admission.after_stop(&member, running.stop());
     // Second: an old copy that is killed with only this mark would no longer replace itself.

@@ -609,6 +609,11 @@ impl Core {
         self.apply.learner_limit.learners_max = Some(learners_max);
     }
 
+    /// Whether this member's disk is an old copy that has not caught up yet.
+    pub fn is_old_copy(&self) -> bool {
+        self.consensus.is_old_copy()
+    }
+
     /// The learners that this member knows to be read replicas.
     pub fn known_replicas(&self) -> BTreeSet<MemberId> {
         self.consensus.known_replicas()

@@ -207,7 +207,7 @@ metrics! {
     inline_wal_writes: Counter => "kvorum_core_inline_wal_writes_total", "WAL writes that bypassed the WAL thread.";
     core_thread_iterations: Counter => "kvorum_core_thread_iterations_total", "Runs of the state machines on the core thread.";
     corruption_checks: Counter["check", "result"] => "kvorum_corruption_checks_total", "Comparisons of hashes with the peers, by check and result.";
-    data_defect: Gauge["kind"] => "kvorum_data_defect", "1 while this member's data differs from a peer's (differs), has damage that was not repaired (damaged), or lacks a file for its next start (missing).";
+    data_defect: Gauge["kind"] => "kvorum_data_defect", "1 while this member's data differs from a peer's (differs), has damage that was not repaired (damaged), lacks a file for its next start (missing), is a copy from before its latest start (old-copy), or lies beneath the mount point of a missing volume (unmounted).";
     diverged_index: Gauge => "kvorum_digest_diverged_index", "Log index at which this member diverged from the majority; 0 if it has not.";
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Free disk space excluding the reserve; the smaller value if the WAL has its own disk.";

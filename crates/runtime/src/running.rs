@@ -11,6 +11,7 @@ use std::time::Duration;
 use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply;
+use kvorum_member::backend::BackendExport;
 use kvorum_member::history::HistoryFiles;
 use kvorum_mvcc::watch;
 use kvorum_storage::checkpoint::CheckpointDir;
@@ -79,6 +80,7 @@ pub struct RunningMember {
     /// The locked directories.
     pub files: HistoryFiles<OsVfs>,
     links: PeerLinks,
+    driver: Arc<SharedCoreDriver>,
     /// Closed when the core thread ends.
     core_ended: oneshot::Sender<()>,
     core_thread: Option<JoinHandle<StopReason>>,
@@ -206,11 +208,12 @@ impl RunningMember {
             (wal_threads, state),
             options.entry_sink,
         );
+        let own_driver = Arc::clone(&driver);
         let core_thread = kvorum_threads::spawn("core", move || {
             // The receiver is dropped when this thread ends, even by a panic, which wakes
             // `wait_until_stopped`.
             let _is_running = is_running;
-            driver.run_core_thread_loop(thread, &commands)
+            own_driver.run_core_thread_loop(thread, &commands)
         })?;
         runtime.spawn(keep_alives::forward_keep_alives(
             member.clone(),
@@ -230,6 +233,7 @@ impl RunningMember {
             member,
             files,
             links,
+            driver,
             core_ended,
             core_thread: Some(core_thread),
         })
@@ -260,6 +264,13 @@ impl RunningMember {
     /// Closes all connections to peers.
     pub fn close_links(&self) {
         self.links.stop();
+    }
+
+    /// The state with every write that the member has acknowledged, if its threads have been made to fail. They then apply
+    /// nothing more.
+    #[must_use]
+    pub fn state_after_failure(&self) -> Option<BackendExport> {
+        kvorum_threads::has_failed().then(|| self.driver.state_after_failure())?
     }
 
     /// Stops the core thread and waits for it. Returns why it stopped, which may be an earlier failure. The other

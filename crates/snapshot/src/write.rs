@@ -4,7 +4,6 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use aws_lc_rs::digest;
-use kvorum_member::apply::Apply;
 use kvorum_member::backend::{BackendEncoder, BackendExport, BackendSizer};
 use kvorum_proto::progress::Progress;
 use kvorum_storage::vfs::{BufferedFileWriter, FILE_MODE, OpenMode, OsVfs, Vfs as _};
@@ -15,7 +14,12 @@ const CHUNK_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// The state is damaged, or the disk fails.
-pub fn save(vfs: &OsVfs, state: &Apply, unfinished: &Path, path: &Path) -> io::Result<()> {
+pub fn save(
+    vfs: &OsVfs,
+    state: impl Into<BackendExport>,
+    unfinished: &Path,
+    path: &Path,
+) -> io::Result<()> {
     let file = vfs.open(unfinished, OpenMode::CreateNew { mode: FILE_MODE })?;
     let mut output = BufferedFileWriter::new(file);
     write(state, &mut output)?;
@@ -28,10 +32,8 @@ pub fn save(vfs: &OsVfs, state: &Apply, unfinished: &Path, path: &Path) -> io::R
 ///
 /// # Errors
 /// The state is damaged, or the output fails.
-pub fn write(state: &Apply, output: &mut dyn Write) -> io::Result<()> {
-    let backend = BackendExport::new(state)
-        .with_cluster_format_version()
-        .without_alarms();
+pub fn write(state: impl Into<BackendExport>, output: &mut dyn Write) -> io::Result<()> {
+    let backend = state.into().with_cluster_format_version().without_alarms();
     let layout = BackendSizer::new(&backend).finish();
     let layout = layout.map_err(io::Error::other)?;
     let mut progress = Progress::bytes("Writing the snapshot", layout.file_bytes());

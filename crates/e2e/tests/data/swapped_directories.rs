@@ -214,6 +214,47 @@ fn member_stops_and_keeps_its_writes_when_its_wal_file_is_replaced_or_deleted() 
     }
 }
 
+/// After `cp` had put an older copy over the file, the member acknowledged writes, and then restarted without them, or not at all.
+#[test]
+fn single_member_saves_its_data_when_its_wal_file_is_destroyed() {
+    let overwrite: fn(&Path, &[u8]) = |file, old| fs::write(file, old).expect("a WAL file");
+    let delete: fn(&Path, &[u8]) =
+        |file, _| fs::remove_dir_all(file.with_file_name("")).expect("a directory");
+    for (fault, later_puts) in [(overwrite, 20), (overwrite, 0), (delete, 20_000)] {
+        warnings::allow(causes::EXIT);
+        let mut cluster = TestCluster::start(&[Kvorum], &[]).expect("Kvorum is built");
+        let member = cluster.data_directory(0).join("member");
+        let file = member.join("wal/0000000000000000-0000000000000000.wal");
+        let old = fs::read(&file).expect("a WAL file");
+        let early = put_keys(&cluster, 20).expect("the member serves");
+        fault(&file, &old);
+        let acknowledged = put_keys(&cluster, later_puts).unwrap_or(early);
+        if later_puts == 0 {
+            run(Command::new("kill").arg(cluster.pid(0).to_string()));
+        }
+        assert_eq!(cluster.wait_exit(0).0.code(), Some(1));
+        let last = cluster.log_lines(0).pop().expect("a log");
+        assert!(last.contains("has saved all of its data as"), "{last}");
+
+        cluster.launch(0);
+        assert_eq!(cluster.wait_exit(0).0.code(), Some(1));
+        let last = cluster.log_lines(0).pop().expect("a log");
+        assert!(last.contains("member/last-snapshot.db"), "{last}");
+        let snapshot = cluster.folder().join("snapshot.db");
+        fs::copy(member.join("last-snapshot.db"), &snapshot).expect("a snapshot");
+        let status = Command::new(kvorum_e2e::peers::kvorum_etcdutl_binary())
+            .args(["snapshot", "status", "--write-out=json"])
+            .arg(&snapshot)
+            .output();
+        let status: serde_json::Value =
+            serde_json::from_slice(&status.expect("a tool").stdout).expect("a snapshot's status");
+        assert!(
+            status["revision"].as_i64() >= Some(acknowledged),
+            "{status}"
+        );
+    }
+}
+
 /// It would otherwise join under a new ID, and so retire the member on the volume.
 #[test]
 fn member_that_waits_to_join_stops_when_its_volume_arrives() {

@@ -88,4 +88,11 @@ fn data_beneath_a_mount_point_is_used_only_if_the_volume_is_gone() {
     cluster.restart(0);
     assert!(cluster.wait_for_log_line(0, "using the data beneath a mount point", LIMIT));
     assert_eq!(cluster.etcdctl_ok(&["get", "key"]), "key\nbeneath\n");
+    let mut doctor = Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
+    let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.client_port(0));
+    let doctor = run_to_completion(doctor.args([&endpoint, "doctor"]), "", LIMIT);
+    assert!(
+        doctor.stdout.contains("beneath the mount point"),
+        "{doctor:?}"
+    );
 }

@@ -79,6 +79,13 @@ fn old_copy_waits_for_the_voter_that_has_the_write() {
         cluster.kill(2);
     }
     cluster.launch(2);
+    cluster.poll_until("the metric that `doctor` reads", || {
+        let page = kvorum_e2e::http::get(cluster.client_port(2), "/metrics").ok()?;
+        (page
+            .body
+            .contains(r#"kvorum_data_defect{kind="old-copy"} 1"#))
+        .then_some(())
+    });
     cluster.launch(0);
     expect_everywhere(&mut cluster, "order");
 

@@ -147,6 +147,30 @@ fn describe_defect(member: &MemberFacts, kind: &str) -> Option<Finding> {
             );
             Finding::new(Fail, summary, remedy)
         }
+        "old-copy" => {
+            let summary = text!(
+                "The disk of {member} is a copy from before its latest start, so it helps to elect a leader only while all \
+                 voters run.",
+                "{member} 的磁盘是其最近一次启动之前的副本，因此只有在所有投票成员都运行时才参与选举领导者。"
+            );
+            let remedy = text!(
+                "Start all voters, and it catches up. If one is gone for good, stop this member, and recover from another.",
+                "请启动所有投票成员，它会自行追赶。若某个成员已永久丢失，请停止该成员，并从其他成员恢复。"
+            );
+            Finding::new(Fail, summary, remedy)
+        }
+        "unmounted" => {
+            let summary = text!(
+                "The data of {member} lie beneath the mount point of a volume that was missing at its start.",
+                "{member} 的数据位于某个卷的挂载点之下，该卷在其启动时未挂载。"
+            );
+            let remedy = text!(
+                "Mounting the volume would hide them. Its log names the entry; remove that, or move the data to the volume, \
+                 and restart the member.",
+                "挂载该卷会遮盖这些数据。其日志给出了相应条目；请删除该条目或将数据移到该卷上，然后重启该成员。"
+            );
+            Finding::new(Warn, summary, remedy)
+        }
         _ => return None,
     };
     Some(finding.about(member))

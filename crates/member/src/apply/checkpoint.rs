@@ -109,6 +109,12 @@ impl Apply {
     }
 }
 
+impl From<&Apply> for BackendExport {
+    fn from(apply: &Apply) -> Self {
+        Self::new(apply)
+    }
+}
+
 impl BackendExport {
     /// Captures the replicated state for export, as of the last applied entry.
     pub fn new(apply: &Apply) -> Self {

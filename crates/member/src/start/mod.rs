@@ -38,4 +38,4 @@ pub use plan::{Launch, Preparation, Step, next_step};
 pub use refusal::Refusal;
 pub use steps::Start;
 pub use store_size::StoreSize;
-pub use volumes::{MissingVolume, check_volumes};
+pub use volumes::{MissingVolume, check_volumes, find_hiding_volume};

@@ -69,7 +69,8 @@ pub enum Refusal {
     /// An earlier process found this member running elsewhere, or its log cut short.
     #[error(
         "this data directory is a copy: its member was found running elsewhere, or had acknowledged writes that it lacks; if this host is a \
-         clone, empty the directory; if the disk was rolled back or has lost writes, empty it and replace the member; to recover a lost cluster from it, first delete member/state/is-a-copy"
+         clone, empty the directory; if the disk was rolled back or has lost writes, empty it and replace the member; restore a single member, from member/last-snapshot.db \
+         if it has saved that; to recover a lost cluster from it, first delete member/state/is-a-copy"
     )]
     Copy,
     /// An earlier process has learned of the member's removal. With other removed members it could form the old cluster.

@@ -33,9 +33,13 @@ pub fn check_volumes(missing: &[MissingVolume]) -> Result<(), Refusal> {
     }
 }
 
-/// The warning for a member that [`check_volumes`] has let start.
+/// The volume that could come to hide the data of a member that [`check_volumes`] has let start.
+pub fn find_hiding_volume(missing: &[MissingVolume]) -> Option<&MissingVolume> {
+    missing.iter().find(|it| !it.is_in_container)
+}
+
 pub(super) fn warning(missing: &[MissingVolume]) -> Option<(&'static str, String)> {
-    let volume = missing.iter().find(|it| !it.is_in_container)?;
+    let volume = find_hiding_volume(missing)?;
     let message = "using the data beneath a mount point; remove the volume's entry, or a later mount hides this data";
     Some((message, volume.description.clone()))
 }

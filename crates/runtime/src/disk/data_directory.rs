@@ -35,7 +35,7 @@ use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, SyncMode, Vfs as _};
 use kvorum_logging::LogLine;
 
 pub use access::find_access_problems;
-pub use swap::SwappedDirectory;
+pub use swap::{DestroyedWalFile, SwappedDirectory};
 
 /// Retry interval while another process holds a lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);

@@ -13,6 +13,8 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvorum_member::backend::BackendExport;
+
 use super::choice::{Driver, choose_driver};
 use crate::commands::command::CoreCommand;
 use crate::commands::command_queue::{CommandQueue, InlineExecutor};
@@ -42,6 +44,12 @@ impl SharedCoreDriver {
             .lock()
             .ok()
             .filter(|_| !kvorum_threads::has_failed())
+    }
+
+    /// The applied state that a failure of another thread has left behind. `None` after a stop, or a panic in the core.
+    pub(crate) fn state_after_failure(&self) -> Option<BackendExport> {
+        let guard = self.core.lock().ok()?;
+        Some(guard.as_ref()?.applied_state().into())
     }
 
     /// Drives the state machines until the member stops.

@@ -18,7 +18,7 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use kvorum_insight::Recorder;
-use kvorum_member::apply::{AppliedEntry, ClusterState, RequestError};
+use kvorum_member::apply::{AppliedEntry, Apply, ClusterState, RequestError};
 use kvorum_member::checkpoint;
 use kvorum_member::consensus::{PENDING_APPLY_ENTRIES_MAX, Proposal, ReadToken};
 use kvorum_member::core::{self, Core, MemberComponent};
@@ -220,6 +220,10 @@ impl CoreThread {
             unreachable: BTreeSet::new(),
             inline_outputs: None,
         }
+    }
+
+    pub(crate) fn applied_state(&self) -> &Apply {
+        self.core.applied_state()
     }
 
     /// Runs the core thread's first iteration and returns how long to sleep, or `None` to stop.
@@ -512,6 +516,8 @@ impl CoreThread {
         if self.next_file_metrics_at <= now {
             self.next_file_metrics_at = now + FILE_METRICS_INTERVAL;
             measure::update_replica_gauges(metrics, &self.core);
+            let old_copy = metrics.data_defect.with_labels(&["old-copy"]);
+            old_copy.set(f64::from(self.core.is_old_copy()));
             measure::update_segment_and_checkpoint_gauges(
                 metrics,
                 &self.core,

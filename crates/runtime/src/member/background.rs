@@ -129,7 +129,7 @@ impl MemberHandle {
     }
 
     /// Sets the metric `kvorum_data_defect`, which `doctor` and the alerts read.
-    pub(crate) fn report_data_defect(&self, kind: &str, is_present: bool) {
+    pub fn report_data_defect(&self, kind: &str, is_present: bool) {
         let gauge = self.metrics().data_defect.with_labels(&[kind]);
         gauge.set(f64::from(u8::from(is_present)));
     }

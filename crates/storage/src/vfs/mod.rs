@@ -12,6 +12,7 @@
 //! range, not earlier `write_at` calls on the same file.
 
 mod append_buffer;
+mod append_samples;
 #[cfg(test)]
 pub(crate) mod crash_disk;
 #[cfg(target_os = "linux")]

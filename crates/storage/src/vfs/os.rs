@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags, RawMode, Stat, StatVfs};
 use rustix::io::retry_on_intr;
 
+use super::append_samples::AppendSamples;
 use super::held::{HOLD_FLAGS, HeldDirectories};
 use super::watched::WatchedFiles;
 #[cfg(target_os = "linux")]
@@ -89,7 +90,13 @@ impl OsVfs {
         replaced.next().map(|(path, _)| path)
     }
 
-    /// Durably copies each such file back to its path. The file that has taken its place gets the suffix `.replaced`. Call
+    /// The path of a watched file that lacks bytes which were [appended](VfsFile::append_through) to it.
+    #[must_use]
+    pub fn find_overwritten_file(&self) -> Option<PathBuf> {
+        self.watched.find_overwritten()
+    }
+
+    /// Durably copies each replaced file back to its path. The file that has taken its place gets the suffix `.replaced`. Call
     /// it after the last write.
     ///
     /// # Errors
@@ -261,8 +268,7 @@ impl Vfs for OsVfs {
     }
 
     fn watch_file(&self, path: &Path, file: &mut OsFile) {
-        self.watched.add(path, &file.file);
-        file.watcher = Some(self.clone());
+        file.watcher = Some((self.clone(), self.watched.add(path, &file.file)));
     }
 
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
@@ -290,8 +296,8 @@ impl Vfs for OsVfs {
 #[derive(Debug)]
 pub struct OsFile {
     file: Arc<File>,
-    /// The handle that watches the file's name, if any.
-    watcher: Option<OsVfs>,
+    /// The handle that watches the file, if any, and the appends that it will look for.
+    watcher: Option<(OsVfs, Arc<AppendSamples>)>,
     sync: SyncMode,
     #[cfg(target_os = "linux")]
     direct: DirectWriter,
@@ -301,7 +307,7 @@ pub struct OsFile {
 
 impl Drop for OsFile {
     fn drop(&mut self) {
-        if let Some(vfs) = &self.watcher {
+        if let Some((vfs, _)) = &self.watcher {
             vfs.watched.close(&vfs.held, &self.file);
         }
     }
@@ -360,7 +366,11 @@ impl VfsFile for OsFile {
 
     #[cfg(not(target_os = "linux"))]
     fn append_through(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.write_through(offset, bytes)
+        self.write_through(offset, bytes)?;
+        if let Some((_, samples)) = &self.watcher {
+            samples.record(offset, bytes);
+        }
+        Ok(())
     }
 
     #[cfg(target_os = "linux")]
@@ -392,6 +402,9 @@ impl VfsFile for OsFile {
             }
         };
         self.last_block.record_append(offset, bytes);
+        if let Some((_, samples)) = &self.watcher {
+            samples.record(offset, bytes);
+        }
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Open files whose names must keep leading to them.
+//! Open files that no other program may replace, delete or overwrite.
 //!
 //! If another program replaces or deletes a file, writes through an open descriptor still succeed, and vanish when it is
 //! closed. Checking the name at every write would cost a system call each time. Instead it is checked now and then, and
@@ -11,39 +11,62 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rustix::fs::{AtFlags, fstat, statat};
 use rustix::io::Errno;
 
+use super::append_samples::AppendSamples;
 use super::held::{HeldDirectories, is_same};
 
-/// The files with their paths. The lock is held during a check, so that the owner's own renames never look like another
-/// program's, and so that no check keeps a file open and locked after its owner has closed it.
+/// The lock is held during a check, so that the owner's own renames never look like another program's, and so that no check
+/// keeps a file open and locked after its owner has closed it.
 #[derive(Debug, Default)]
-pub(super) struct WatchedFiles(Mutex<Vec<(PathBuf, Arc<File>)>>);
+pub(super) struct WatchedFiles(Mutex<Vec<WatchedFile>>);
+
+#[derive(Debug)]
+struct WatchedFile {
+    path: PathBuf,
+    file: Arc<File>,
+    samples: Arc<AppendSamples>,
+}
 
 impl WatchedFiles {
-    pub(super) fn add(&self, path: &Path, file: &Arc<File>) {
-        self.lock().push((path.to_owned(), Arc::clone(file)));
+    /// Returns the place in which the owner records its appends.
+    pub(super) fn add(&self, path: &Path, file: &Arc<File>) -> Arc<AppendSamples> {
+        let samples = Arc::default();
+        self.lock().push(WatchedFile {
+            path: path.to_owned(),
+            file: Arc::clone(file),
+            samples: Arc::clone(&samples),
+        });
+        samples
     }
 
     /// Forgets the files at or below a path that their owner is about to rename, replace or remove.
     pub(super) fn release(&self, path: &Path) {
-        self.lock().retain(|(own, _)| !own.starts_with(path));
+        self.lock().retain(|it| !it.path.starts_with(path));
     }
 
-    /// Forgets a file that its owner closes, unless it has lost its name.
+    /// Forgets a file that its owner closes, unless it has lost its name or is known to lack bytes.
     pub(super) fn close(&self, held: &HeldDirectories, closed: &Arc<File>) {
-        let is_kept = |(path, file): &(PathBuf, Arc<File>)| {
-            !Arc::ptr_eq(file, closed) || has_lost_name(held, path, file)
-        };
-        self.lock().retain(is_kept);
+        self.lock().retain(|it| {
+            !Arc::ptr_eq(&it.file, closed)
+                || it.samples.has_missed_any()
+                || has_lost_name(held, &it.path, &it.file)
+        });
     }
 
     /// The files that have lost their names.
     pub(super) fn find_replaced(&self, held: &HeldDirectories) -> Vec<(PathBuf, Arc<File>)> {
         let files = self.lock();
-        let replaced = (files.iter()).filter(|(path, file)| has_lost_name(held, path, file));
-        replaced.cloned().collect()
+        let replaced = (files.iter()).filter(|it| has_lost_name(held, &it.path, &it.file));
+        Vec::from_iter(replaced.map(|it| (it.path.clone(), Arc::clone(&it.file))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<(PathBuf, Arc<File>)>> {
+    /// A file that lacks bytes which its owner has appended.
+    pub(super) fn find_overwritten(&self) -> Option<PathBuf> {
+        let files = self.lock();
+        let found = files.iter().find(|it| it.samples.check(&it.file));
+        found.map(|it| it.path.clone())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<WatchedFile>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -90,7 +90,7 @@ impl<V: Vfs> WalExecutor<V> {
         }
     }
 
-    /// Has the file system [watch](Vfs::watch_file) the name of the current file. Each rotation does so for the next.
+    /// Has the file system [watch](Vfs::watch_file) the current file. Each rotation does so for the next.
     pub fn watch_current_file(&mut self) {
         let (name, file) = &mut self.current;
         let path = self.directory.join(name.to_string());

@@ -110,6 +110,11 @@ impl Consensus {
         }
     }
 
+    /// Whether this member's disk is an old copy that has not caught up yet.
+    pub fn is_old_copy(&self) -> bool {
+        self.starts.copy.is_some()
+    }
+
     /// Whether this member must not campaign, because its disk is an old copy.
     pub(super) fn is_held_back_as_copy(&self) -> bool {
         self.starts.copy.as_ref().is_some_and(|copy| {
@@ -177,6 +182,11 @@ impl Consensus {
 
     fn try_to_set_own_mark(&mut self) {
         let (raft, starts) = (&self.node.raft, &mut self.starts);
+        // A single member has no witness. Without syncs, a sound member can lose any entry.
+        let is_of_use = raft.prs().iter().nth(1).is_some() && !self.config.unsafe_disk;
+        if !is_of_use && starts.copy.is_none() {
+            return;
+        }
         let log = &raft.raft_log;
         let mark = log.committed.min(log.persisted);
         // With an entry of the current leader, the log has all that earlier leaders have committed.
@@ -187,8 +197,6 @@ impl Consensus {
         if starts.copy.take().is_some() {
             tracing::info!("the old copy of this member's data has caught up");
         }
-        // Without syncs, a sound member can lose any entry.
-        let is_of_use = raft.prs().iter().nth(1).is_some() && !self.config.unsafe_disk;
         if is_of_use && mark > starts.last_at_start && self.history_stamp().id().is_some() {
             let starts = &mut self.starts;
             starts.marks.insert(self.config.member.0, mark);

@@ -1,4 +1,5 @@
-//! Stops a member whose paths no longer lead to the directories that it has locked, or to the WAL file that it writes.
+//! Stops a member whose paths no longer lead to the directories that it has locked, or whose open WAL file another
+//! program has replaced, deleted or overwritten.
 //!
 //! Its files stay in the right directories, but its next start would not find them. Until it stops, it also hides the
 //! data at those paths from clients, and takes writes that only the hidden directories get.
@@ -34,6 +35,15 @@ pub struct SwappedDirectory(PathBuf);
 )]
 struct ReplacedWalFile(PathBuf);
 
+/// Another program has destroyed records of the WAL file that the member writes. No file has them any more.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} was overwritten, or deleted with its directory, while this member was writing to it; keep programs that sync, \
+     restore or clean up files away from a running member's directories",
+    .0.display()
+)]
+pub struct DestroyedWalFile(PathBuf);
+
 impl DataDirectory {
     /// Makes the member's threads fail as soon as a directory or the WAL file is swapped, whether it is starting or serving.
     ///
@@ -53,6 +63,14 @@ impl DataDirectory {
     /// Makes the member's threads fail if a directory is swapped now.
     pub fn check_for_swap(&self, threads: &ThreadGroup) {
         fail_if_swapped(&self.files.vfs, threads);
+    }
+
+    /// The WAL file whose records cannot be [put back](Self::put_wal_files_back), if there is one.
+    #[must_use]
+    pub fn find_destroyed_wal_file(&self) -> Option<DestroyedWalFile> {
+        let vfs = &self.files.vfs;
+        let is_deleted = || vfs.find_swapped_directory().and(vfs.find_replaced_file());
+        (vfs.find_overwritten_file().or_else(is_deleted)).map(DestroyedWalFile)
     }
 
     /// Saves the writes that the member has made to WAL files without a name, and returns what to tell the operator, if
@@ -82,5 +100,7 @@ fn fail_if_swapped(vfs: &OsVfs, threads: &ThreadGroup) {
         threads.fail(Arc::new(SwappedDirectory(path)));
     } else if let Some(path) = vfs.find_replaced_file() {
         threads.fail(Arc::new(ReplacedWalFile(path)));
+    } else if let Some(path) = vfs.find_overwritten_file() {
+        threads.fail(Arc::new(DestroyedWalFile(path)));
     }
 }
