@@ -104,7 +104,7 @@ an installation, so it must never conclude that something does not exist. With a
 {{- fail (printf "extraEnv cannot set %s: put its flag into extraArgs" .name) }}
 {{- end }}
 {{- end }}
-{{- /* The server refuses two values for one of its own flags, which would show only in the log of a crashing pod. */}}
+{{- /* The server refuses two values for one of its own flags, and a flag beside its variable. Only a crashing pod would show that. */}}
 {{- $seen := dict }}
 {{- range (include "kvorum.internal.memberPod" . | fromYaml | dig "spec" "containers" list | first).args }}
 {{- $flag := regexFind "^--kvorum-[a-z-]+=" . }}
@@ -112,6 +112,16 @@ an installation, so it must never conclude that something does not exist. With a
 {{- fail (printf "extraArgs has %s, but the members already get %s: give it once, and use the chart's value if it has one" . (get $seen $flag)) }}
 {{- end }}
 {{- $_ := set $seen $flag . }}
+{{- $variable := regexFind "^--[a-z0-9-]+" . | trimPrefix "--" | replace "-" "_" | upper | print "ETCD_" }}
+{{- range $.Values.extraEnv }}
+{{- if eq .name $variable }}
+{{- fail (printf "extraEnv cannot set %s, because the members already get its flag, and refuse to start with both" .name) }}
+{{- end }}
+{{- end }}
+{{- /* Only the volume outlasts the pod, or can be written at all. */}}
+{{- if and (regexMatch "^--(data|wal)-dir=" .) (not (regexReplaceAll "^[^=]*=" . "" | clean | printf "%s/" | hasPrefix "/var/lib/etcd/")) }}
+{{- fail (printf "extraArgs has %s, but the data must be on the member's volume, below /var/lib/etcd" .) }}
+{{- end }}
 {{- end }}
 {{- range keys (.Values.jobLabels | default dict) }}
 {{- if regexMatch "^app.kubernetes.io/(name|instance)$" . }}

@@ -22,7 +22,7 @@ metadata:
   {{- if or .Values.podAnnotations $backup.recipients }}
   annotations:
     {{- with .Values.podAnnotations }}
-    {{- toYaml . | nindent 4 }}
+    {{- include "kvorum.internal.textMap" . | nindent 4 }}
     {{- end }}
     {{- with $backup.recipients }}
     # Mounted as a file. Unlike a ConfigMap, it restarts the members when it changes.

@@ -13,10 +13,13 @@ securityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }
 {{- with .Values.image.pullSecrets }}
-imagePullSecrets: {{- toYaml . | nindent 2 }}
+imagePullSecrets:
+  {{- range . }}
+  - {{ kindIs "string" . | ternary (dict "name" .) . | toYaml | indent 4 | trim }}
+  {{- end }}
 {{- end }}
 {{- with .Values.nodeSelector }}
-nodeSelector: {{- toYaml . | nindent 2 }}
+nodeSelector: {{- include "kvorum.internal.textMap" . | nindent 2 }}
 {{- end }}
 {{- with .Values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
@@ -45,6 +48,15 @@ securityContext:
 {{/* Kubernetes wants text where YAML and --set make numbers and booleans. */}}
 {{- define "kvorum.internal.text" -}}
 {{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
+{{/* Kubernetes takes only text in labels and annotations, but people write `true` and `2381` without quotes. */}}
+{{- define "kvorum.internal.textMap" -}}
+{{- $texts := dict }}
+{{- range $key, $value := . }}
+{{- $_ := include "kvorum.internal.text" $value | set $texts $key }}
+{{- end }}
+{{- toYaml $texts }}
 {{- end }}
 
 {{/*
