@@ -7,7 +7,7 @@ use kvorum_config::{Config, ServerTlsFlags, Url};
 use kvorum_net::Problem;
 use kvorum_net::files::{CertKeyFiles, FileError, Roots, read_certificates, read_revoked_serials};
 use kvorum_net::x509::{Certificate, Chain, Purpose, Refusal, RefusalKind};
-use kvorum_transport::TransportTlsOptions;
+use kvorum_transport::{TlsError, TlsServer, TransportTlsOptions};
 use rustls::pki_types::UnixTime;
 
 use super::tls_options_from_flags;
@@ -38,6 +38,7 @@ impl Findings {
             return;
         };
         let roots = self.check_ca_file(options.ca_file.as_deref(), &[Purpose::Client]);
+        self.check_has_authority(&options, "");
         self.load(options.crl_file.as_deref().map(read_revoked_serials));
         if let Some(files) = &options.pair
             && let Some(chain) = self.check_pair(files)
@@ -57,6 +58,9 @@ impl Findings {
             &[Purpose::Client, Purpose::Server],
         );
         let has_port = config.listen_peer_urls.iter().any(Url::is_tls);
+        if has_port {
+            self.check_has_authority(&options, "peer-");
+        }
         let crl_file = options.crl_file.as_deref().filter(|_| has_port);
         let revoked = self
             .load(crl_file.map(read_revoked_serials))
@@ -114,6 +118,18 @@ impl Findings {
             if let Some(chain) = self.check_pair(&files) {
                 self.check_chain(&files, &chain, None, Purpose::Client, false);
             }
+        }
+    }
+
+    /// Without a CA file, a port that demands certificates depends on the system's CAs, and there may be none.
+    fn check_has_authority(&mut self, options: &TransportTlsOptions, prefix: &str) {
+        if options.ca_file.is_none()
+            && matches!(TlsServer::new(options), Err(TlsError::NoAuthority))
+        {
+            self.add(Problem::new(
+                format!("--{prefix}client-cert-auth is set, but there is no trusted CA to verify certificates"),
+                format!("set --{prefix}trusted-ca-file"),
+            ));
         }
     }
 

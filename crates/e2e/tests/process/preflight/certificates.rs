@@ -68,6 +68,22 @@ fn check_accepts_valid_chains() {
     check_chain(|chain| chain.is_pinned = true).assert_exactly(&[]);
 }
 
+/// The check passed, and the start failed.
+#[test]
+fn check_reports_that_no_authority_could_verify_clients() {
+    let scratch = Scratch::new();
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+    scratch.write("own.pem", &own.cert.pem());
+    scratch.write("own.key", &own.signing_key.serialize_pem());
+    let flags = "--listen-client-urls=https://127.0.0.1:2379 --advertise-client-urls=https://127.0.0.1:2379 \
+                 --cert-file=own.pem --key-file=own.key --client-cert-auth";
+    let mut command = check_command(&scratch.0, flags);
+    command
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env("SSL_CERT_DIR", "/no-such-folder");
+    Report::run(&mut command).assert_exactly(&[("certificates", "no trusted CA")]);
+}
+
 #[test]
 fn check_reports_chains_that_peers_would_refuse() {
     let cases: [fn(&mut Chain); 8] = [
