@@ -39,6 +39,8 @@ pub struct StartPreview {
     pub refusal: Option<&'static str>,
     /// The last revision of the state that it would restore.
     pub restored_revision: Option<i64>,
+    /// The peer URLs of running members that are no founders, and that would hold that restore back.
+    pub restore_waits_for: Vec<String>,
     /// Whether the settings describe another member or cluster than the data does.
     pub do_settings_contradict_data: bool,
     /// The settings that would have no effect.
@@ -141,7 +143,8 @@ impl StartPreview {
                     let request = request.expect("the settings ask for it");
                     let restore = Restore::new(request, start, runtime)?;
                     let preparation = match restore.preview(runtime, dialer)? {
-                        RestoreEffect::Restores(state) => {
+                        RestoreEffect::Restores(state, awaited) => {
+                            self.restore_waits_for = awaited;
                             self.restored_revision = state.revision;
                             self.restored = Some(StoreSize {
                                 stored_bytes: state.stored_bytes,

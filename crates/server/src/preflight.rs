@@ -111,6 +111,7 @@ fn check_member(checked: CheckedConfig) -> Report {
         report.steps = preview.steps;
         report.refusal = preview.refusal;
         report.restored_revision = preview.restored_revision;
+        report.restore_waits_for = preview.restore_waits_for;
         report.do_settings_contradict_data = preview.do_settings_contradict_data;
     }
     report

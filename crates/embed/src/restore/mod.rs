@@ -39,7 +39,8 @@ pub(crate) enum RestoreEffect {
     Ignored,
     /// The others have restored without this member.
     SetsDataAside,
-    Restores(RestoredState),
+    /// With the peer URLs of running members that are no founders, and that it would wait for.
+    Restores(RestoredState, Vec<String>),
 }
 
 /// A restore that this member has not finished.
@@ -110,27 +111,31 @@ impl<'a> Restore<'a> {
             }
         }
         if founders == 0 {
-            return Ok(RestoreEffect::Restores(RestoredState {
+            let state = RestoredState {
                 revision: None,
                 description: "the other members found it, and this one joins them".to_owned(),
                 doubts: Vec::new(),
                 stored_bytes: 0,
-            }));
+            };
+            return Ok(RestoreEffect::Restores(state, Vec::new()));
         }
         let mut state = self
             .source
             .describe(&self.restorer.settings().founders)
             .context(FAILED)?;
-        let text = &mut state.description;
+        let (text, mut awaited) = (&mut state.description, Vec::new());
         let _ = write!(text, ", in a cluster of {founders}");
         for url in self.restorer.unlisted_urls() {
             let effect = match &answers[url] {
                 Err(silence) if !silence.is_listening => "does not answer, so it is left out",
-                _ => "holds the restore back until it stops or only asks to join",
+                _ => {
+                    awaited.push(url.clone());
+                    "holds the restore back until it stops or only asks to join"
+                }
             };
             let _ = write!(text, "; {url} is not in --initial-cluster, and {effect}");
         }
-        Ok(RestoreEffect::Restores(state))
+        Ok(RestoreEffect::Restores(state, awaited))
     }
 
     fn take_steps(&mut self, context: &StartContext<'_>) -> anyhow::Result<()> {

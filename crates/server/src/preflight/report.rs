@@ -37,6 +37,7 @@ pub(super) struct Report {
     /// This and the following fields are those of [`kvorum_embed::binary::StartPreview`].
     pub(super) refusal: Option<&'static str>,
     pub(super) restored_revision: Option<i64>,
+    pub(super) restore_waits_for: Vec<String>,
     pub(super) do_settings_contradict_data: bool,
 }
 
@@ -83,6 +84,7 @@ impl Report {
             "steps": Value::from_iter(steps),
             "refusal": self.refusal,
             "restored_revision": self.restored_revision,
+            "restore_waits_for": self.restore_waits_for,
             "settings_contradict_data": self.do_settings_contradict_data,
             "unknown_variables": self.unknown_variables,
         })

@@ -40,6 +40,7 @@ fn check_names_its_steps_and_refusals() {
         "steps": [{"name": "found", "text": "founds an empty cluster of 1"}],
         "refusal": null,
         "restored_revision": null,
+        "restore_waits_for": [],
         "settings_contradict_data": false,
         "unknown_variables": ["ETCD_NO_SUCH_SETTING"],
     });

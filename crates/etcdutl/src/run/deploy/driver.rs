@@ -16,6 +16,8 @@ use super::wanted::WantedState;
 
 const NOT_CONFIRMED: &str = "The data is unchanged. To do this, repeat the command with --yes.\n";
 const RESTORING: &str = "Restoring. If you interrupt this, the hosts go on. Repeating the command does not restore twice.\n";
+const UNFINISHED_RESTORE: &str = "Members that wait for the restore serve nothing. Repeat the command once all hosts are \
+    up, or give up with `etcdutl deploy --cancel` and the names of those that are.\n";
 
 pub(super) struct Driver<'a> {
     pub(super) run: Run,
@@ -45,7 +47,14 @@ impl Driver<'_> {
         let mut actions = VecDeque::from([inspection, Action::Then(Phase::Begin)]);
         while let Some(action) = actions.pop_front() {
             match action {
-                Action::Run(steps) => self.run_steps(steps)?,
+                Action::Run(steps) => {
+                    let waits = steps.iter().any(|it| it.1 == Step::WaitUntilReady);
+                    let result = self.run_steps(steps);
+                    if result.is_err() && waits && self.restore.is_some() {
+                        print_text(UNFINISHED_RESTORE);
+                    }
+                    result?;
+                }
                 Action::Report(found) => self.report(found)?,
                 Action::SendRestore => {
                     let restore = self.restore.as_ref().expect("the task is a restore");

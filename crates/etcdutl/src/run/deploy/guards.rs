@@ -268,8 +268,14 @@ fn guard_next_start(run: &Run, host: &HostView, report: &CheckReport) -> Option<
     let is_new = |name: &&String| {
         changes.contains(name) && host.wanted.get(*name).is_some_and(|it| !it.is_empty())
     };
+    let stranger = (report.restore_waits_for.iter()).find(|it| !run.peer_urls.contains(*it));
     Some(if let Some(step) = step("refuse_recovery") {
         format!("next start: the member {}", step.text)
+    } else if let Some(url) = stranger {
+        format!(
+            "would stop and wait for the member at {url}, which runs, but is not in the directory.\n\
+             Stop that member, or add it with `etcdutl init --add`."
+        )
     } else if report.settings_contradict_data && host.facts.old.name.is_empty() {
         format!(
             "{data} has the data of another member, as after a start with the defaults.\n\

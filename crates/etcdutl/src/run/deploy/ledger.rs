@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// A host forgets the oldest of its replaced values beyond this number.
 const REPLACED_VALUES_MAX: usize = 2_000;
+/// Likewise for its restores.
+const EARLIER_RESTORES_MAX: usize = 100;
 
 /// `docs/formats/deploy.md` describes the file.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -19,6 +21,9 @@ pub(super) struct Ledger {
     replaced: Vec<String>,
     /// The last restore that a deploy has started here.
     restore: Option<StartedRestore>,
+    /// The requests of the restores that were carried out before that one, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    earlier_restores: Vec<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -54,17 +59,29 @@ impl Ledger {
     }
 
     pub(super) fn note_restore(&mut self, request: &str, last_restore: Option<&str>) {
+        let previous = self.restore.as_ref().map(|it| it.request.clone());
+        if let Some(done) = previous.filter(|it| self.has_restored(it, last_restore)) {
+            self.earlier_restores.retain(|it| *it != done);
+            self.earlier_restores.push(done);
+            let surplus = self
+                .earlier_restores
+                .len()
+                .saturating_sub(EARLIER_RESTORES_MAX);
+            self.earlier_restores.drain(..surplus);
+        }
         self.restore = Some(StartedRestore {
             request: request.to_owned(),
             after: last_restore.map(str::to_owned),
         });
     }
 
-    /// Whether the member's data comes from this `request`. It does not if that restore was canceled or undone, or if
-    /// the data has been lost since.
+    /// Whether this `request` has restored the member before. A restore that was canceled does not count, and none does
+    /// once the data has been lost.
     pub(super) fn has_restored(&self, request: &str, last_restore: Option<&str>) -> bool {
         let started = self.restore.as_ref().filter(|it| it.request == request);
-        started.is_some_and(|it| last_restore.is_some() && last_restore != it.after.as_deref())
+        last_restore.is_some()
+            && (started.is_some_and(|it| last_restore != it.after.as_deref())
+                || self.earlier_restores.iter().any(|it| it == request))
     }
 }
 
@@ -82,6 +99,18 @@ mod tests {
         ledger.note_restore("r", Some("7"));
         assert_eq!(serde_json::to_string(&ledger).unwrap(), FORMAT_1);
         assert_eq!(serde_json::from_str::<Ledger>(FORMAT_1).unwrap(), ledger);
+    }
+
+    /// A command from the shell's history restored again, once another restore had come between.
+    #[test]
+    fn restore_is_remembered_behind_later_ones_unless_it_was_canceled() {
+        let mut ledger = Ledger::default();
+        ledger.note_restore("first", None);
+        ledger.note_restore("canceled", Some("1"));
+        ledger.note_restore("last", Some("1"));
+        let known = ["first", "canceled", "last"].map(|it| ledger.has_restored(it, Some("2")));
+        assert_eq!(known, [true, false, true]);
+        assert!(!ledger.has_restored("first", None));
     }
 
     #[test]

@@ -84,6 +84,7 @@ pub(super) fn run_deploy(line: &ParsedArgs) -> Result<(), CommandError> {
         was_founded: wanted.was_founded(),
         voters: members.iter().filter(|it| !it.is_replica).count(),
         client_urls: Vec::from_iter(members.iter().map(|it| it.url(it.client_port))).join(","),
+        peer_urls: members.iter().map(|it| it.url(it.peer_port)).collect(),
     };
     let hosts = connect(line, task, &selected, wanted)?;
     let view = |Host { member, .. }: &Host<'_>| HostView {

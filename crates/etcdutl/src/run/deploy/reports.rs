@@ -10,6 +10,7 @@ pub(super) struct CheckReport {
     pub(super) steps: Vec<StartStep>,
     pub(super) refusal: Option<String>,
     pub(super) restored_revision: Option<i64>,
+    pub(super) restore_waits_for: Vec<String>,
     pub(super) settings_contradict_data: bool,
     pub(super) unknown_variables: Vec<String>,
 }

@@ -47,6 +47,7 @@ pub(super) struct Run {
     /// This and the URLs are of the whole cluster, also if the run is for some members.
     pub(super) voters: usize,
     pub(super) client_urls: String,
+    pub(super) peer_urls: BTreeSet<String>,
 }
 
 #[derive(Default)]

@@ -11,7 +11,7 @@ use kvorum_proto::comment;
 use super::host::Host;
 use super::protocol::{FileName, SERVICE_LINES, Setup};
 use crate::files::file_error;
-use crate::run::init::environment::is_identity;
+use crate::run::init::environment::{is_essential, is_identity};
 use crate::run::init::hosts::Member;
 use crate::run::init::instructions::{CLIENT_SETTINGS, CLUSTER, MEMBER_SETTINGS};
 use crate::run::init::list_directory;
@@ -40,6 +40,8 @@ impl WantedState {
     pub(super) fn read(line: &ParsedArgs, selected: &[&Member]) -> Result<Self, CommandError> {
         let (changes, is_for_all) = (parse_changes(line)?, line.arguments.is_empty());
         let (directory, mut edits) = (line.path_flag("dir"), OutputFiles::default());
+        let shared = directory.join(CLUSTER).join(MEMBER_SETTINGS);
+        let shared_before = settings_file::in_effect(&settings_file::read(&shared)?);
         let mut read =
             |folder: PathBuf, changes: &Settings| read_with_changes(folder, changes, &mut edits);
         let none = Settings::new();
@@ -59,8 +61,14 @@ impl WantedState {
             );
             return refuse(text);
         }
-        // A setting of the cluster leaves the members' files, so that it stands once.
-        let removals = Settings::from_iter(changes.keys().map(|it| (it.clone(), "".into())));
+        // A setting of the cluster leaves the members' files, so that it stands once. An essential one is only overridden, and
+        // holds again once the cluster's value has been removed.
+        let is_override =
+            |name: &String| cluster.contains_key(name) || shared_before.contains_key(name);
+        let removed = changes
+            .keys()
+            .filter(|it| !(is_essential(it) && is_override(it)));
+        let removals = Settings::from_iter(removed.map(|it| (it.clone(), "".into())));
         let (mut settings, mut files) = (BTreeMap::new(), BTreeMap::new());
         for name in list_directory(&directory)?
             .iter()
@@ -202,6 +210,7 @@ fn list_files(folder: &Path) -> Result<BTreeMap<String, PathBuf>, CommandError> 
         } else if !path.is_file() {
             warn_of_skipping(&path, "it is not a regular file");
         } else {
+            warn_of_stray_settings(&path);
             files.insert(name, path);
         }
     }
@@ -213,6 +222,21 @@ fn is_like_settings(name: &str) -> bool {
     [MEMBER_SETTINGS, SERVICE_LINES]
         .iter()
         .any(|it| name.to_lowercase().contains(it))
+}
+
+/// A file such as `etcd.env` is copied, because `service.conf` may name it, but no member reads it by itself.
+fn warn_of_stray_settings(path: &Path) {
+    let is_text = path
+        .extension()
+        .is_some_and(|it| it == "env" || it == "conf");
+    let text = is_text.then(|| fs::read(path).ok()).flatten();
+    let settings = settings_file::in_effect(&text.unwrap_or_default());
+    if let Some(name) = settings.keys().find(|it| it.starts_with("ETCD_")) {
+        let path = input::display_path(path).replace(char::is_control, " ");
+        print_text(&format!(
+            "warning: {path} sets {name}, but settings count only in a file named exactly {MEMBER_SETTINGS}\n"
+        ));
+    }
 }
 
 fn warn_of_skipping(path: &Path, reason: &str) {

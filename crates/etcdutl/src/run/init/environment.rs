@@ -51,6 +51,14 @@ pub(crate) fn is_identity(name: &str) -> bool {
     name.contains("ADVERTISE_") || own.contains(&&*format!("{name}="))
 }
 
+/// Whether `init` writes this setting, and etcd's default in its place would cut the member off or let anyone in.
+pub(crate) fn is_essential(name: &str) -> bool {
+    let is_certificate = |it: &(&str, &str)| it.0.trim_end_matches('=') == name;
+    name.starts_with("ETCD_LISTEN_")
+        || name.ends_with("_CLIENT_CERT_AUTH")
+        || CERTIFICATE_FILES.iter().any(is_certificate)
+}
+
 /// Returns the settings that a new member takes from the `others`, and the names of those that it leaves out.
 pub(super) fn inherit(others: &[Settings], shares_host: bool) -> (Settings, BTreeSet<String>) {
     let (mut inherited, mut left_out) = (Settings::new(), BTreeSet::new());

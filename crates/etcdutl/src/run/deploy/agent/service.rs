@@ -112,7 +112,9 @@ impl Session {
             } else if limit > 0 && start.elapsed().as_secs() > limit {
                 let remedy = match self.has_task()? {
                     true => "\nTo give up what it waits for, run `etcdutl deploy --cancel`.",
-                    false => "",
+                    false => {
+                        "\nIf it has data from before a restore or recovery of the others, use --replace."
+                    }
                 };
                 return Err(format!(
                     "is not ready after {limit} s, and keeps trying: {status}{remedy}"

@@ -222,6 +222,8 @@ fn check_is_judged_by_its_names() {
         (|r, _| r.was_founded = true, step("found"), "would found an empty cluster"),
         (|r, _| r.was_founded = true, step("restart"), ""),
         (|_, _| {}, step("refuse_recovery"), "next start: the member x"),
+        (|_, _| {}, r#""restore_waits_for":["u"]"#.into(), "wait for the member at u"),
+        (|r, _| _ = r.peer_urls.insert("u".into()), r#""restore_waits_for":["u"]"#.into(), ""),
         (|_, _| {}, problem("data"), "problem: x"),
         (|_, _| {}, problem("settings"), "problem: x"),
         (|_, _| {}, problem("backup"), ""),
@@ -233,7 +235,7 @@ fn check_is_judged_by_its_names() {
         (|_, _| {}, r#""unknown_variables":["ETCD_QUOTA"]"#.into(), ""),
         (|_, h| set(&mut h[0], "ETCD_QUOTA", "2"), r#""unknown_variables":["ETCD_QUOTA"]"#.into(), "is not a setting"),
     ];
-    let empty = r#""format":"kvorum-check 1","problems":[],"warnings":[],"steps":[],"settings_contradict_data":false,"unknown_variables":[]"#;
+    let empty = r#""format":"kvorum-check 1","problems":[],"warnings":[],"steps":[],"restore_waits_for":[],"settings_contradict_data":false,"unknown_variables":[]"#;
     for (change, fields, expected) in rows {
         let (run, hosts) = cluster(Update, *change);
         let report = CheckReport::find(&format!("{{\"level\":\"warn\"}}\n{{{empty},{fields}}}\nlater noise")).unwrap();
