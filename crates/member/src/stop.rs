@@ -9,7 +9,7 @@ use crate::consensus::DataDirMismatch;
 
 /// What to do about a damaged checkpoint that has stopped a running member.
 const DAMAGE_REMEDY: &str = "check the disk, and start the member again to repair it from a peer; a member without \
-     peers has to be restored from a snapshot or backup";
+     peers has to be restored from a snapshot or backup, and `etcdctl export PREFIX --from DATA-DIR` saves its intact keys";
 /// What to do about a checkpoint that no peer has repaired.
 pub(crate) const UNREPAIRED_REMEDY: &str = "check the disk, and replace the member, or restore it from a snapshot or backup if it has no peers";
 

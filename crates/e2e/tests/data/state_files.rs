@@ -271,6 +271,44 @@ fn reading_corrupt_value_stops_the_server() {
     }
 }
 
+/// Such an entry stops the member at every start, and no tool could read its other keys.
+#[test]
+fn intact_keys_can_be_read_behind_an_entry_that_needs_a_damaged_value() {
+    warnings::allow(causes::DAMAGE);
+    let flags = ["--snapshot-count=60", FLAGS[1], "--kvorum-scrub-pause=0"];
+    let mut server =
+        SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
+    put_keys(&server, 100);
+    wait_until("checkpoint", || {
+        !state_files_with_suffix(&server, "manifest").is_empty()
+    });
+    server.kill();
+    let segment = segments_in_manifest(&server).remove(0);
+    let bytes = fs::read(&segment).expect("a segment");
+    let value = bytes.windows(9).position(|window| window == b"vvvvvvvvv");
+    assert!(flip_bit(&segment, value.expect("a value")));
+    server.restart();
+    let keep_value = PutRequest {
+        key: "key-0.".into(),
+        ignore_value: true,
+        ..PutRequest::default()
+    };
+    assert!(call::<PutResponse>(&server, "Put", &keep_value).is_err());
+    server.wait_exit();
+
+    let get = |key| {
+        let mut command = std::process::Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
+        command
+            .args(["get", key, "--from"])
+            .arg(server.data_directory());
+        run_to_completion(&mut command, "", TIMEOUT)
+    };
+    let intact = get("key-99.");
+    assert!(intact.stdout.starts_with("key-99.\n"), "{intact:?}");
+    assert!(intact.stderr.contains("revision 101"), "{intact:?}");
+    assert_ne!(get("key-0.").code, Some(0));
+}
+
 const REMEDY: &str = "from a snapshot or backup";
 
 fn wait_for_defect(server: &SingleMemberServer, kind: &str, value: f64) {

@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use kvorum_cli::CommandError;
+use kvorum_cli::failure::print_stderr;
 use kvorum_member::official::{self, StoppedKeys};
-use kvorum_member::recovery::{Purpose, Survivor};
+use kvorum_member::recovery::{Purpose, RecoveryError, Survivor};
 use kvorum_mvcc::Interval;
 use kvorum_storage::wal;
 
@@ -50,7 +51,16 @@ pub(super) fn load(
             StoppedKeys::OwnState => {}
         }
     }
-    let survivor = Survivor::load(&directories, log, Purpose::Inspect(Some(segments)));
-    let state = survivor.map_err(files::error_with_causes)?.into_state();
-    Ok(Keys::State(state.read_view().keys))
+    match Survivor::load(&directories, log, Purpose::Inspect(Some(segments))) {
+        Ok(survivor) => Ok(Keys::State(survivor.into_state().read_view().keys)),
+        // Such a member no longer starts, so this is the only way to its intact keys.
+        Err(RecoveryError::Stuck { reason, keys }) => {
+            let revision = keys.current_revision();
+            print_stderr(&format!(
+                "warning: reading the keys of revision {revision}, without any later writes: {reason}"
+            ));
+            Ok(Keys::State(*keys))
+        }
+        Err(error) => Err(files::error_with_causes(error)),
+    }
 }

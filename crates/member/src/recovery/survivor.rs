@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use kvorum_mvcc::{RecordImportError, Revision, StoreReadError};
+use kvorum_mvcc::{RecordImportError, Revision, StoreReadError, View};
 use kvorum_proto::ids::{LogIndex, MemberId};
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::raftpb::{Entry, HardState};
@@ -59,6 +59,14 @@ pub enum RecoveryError {
     /// A log entry cannot be applied.
     #[error("cannot apply the log: {0}")]
     Entry(String),
+    /// An entry of the member's own log cannot be applied, usually because it reads a damaged value.
+    #[error("cannot apply the log: {reason}")]
+    Stuck {
+        /// Why not.
+        reason: String,
+        /// The keys after the entries before it.
+        keys: Box<View>,
+    },
     /// The revision cannot be raised.
     #[error(transparent)]
     Bump(#[from] RecordImportError),
@@ -343,7 +351,13 @@ fn replay_log<V: Vfs>(
                 .map_err(ReceiveError::from)?;
         }
     }
-    Ok((state, replayed?))
+    match replayed {
+        Err(ReplayError::Entry(reason)) => {
+            let keys = Box::new(state.read_view().keys);
+            Err(RecoveryError::Stuck { reason, keys })
+        }
+        replayed => Ok((state, replayed?)),
+    }
 }
 
 /// Skips the IDs of leftover segments, which may not be removed yet. Those of a later snapshot are out of reach.
