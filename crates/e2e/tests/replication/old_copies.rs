@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::folder::copy_recursively;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::warnings::{self, causes};
 
 use crate::joining::expect_line;
@@ -97,6 +99,27 @@ fn old_copy_waits_for_the_voter_that_has_the_write() {
     );
     cluster.kill(0);
     cluster.put("later", "v");
+}
+
+/// The plan said that a quorum was left, although the copy would never have helped to elect a leader.
+#[test]
+fn recovery_does_not_count_on_an_old_copy() {
+    let Some(mut cluster) = start_three() else {
+        return;
+    };
+    let copy = copy_and_restart(&mut cluster, 2);
+    (0..3).for_each(|member| cluster.kill(member));
+    put_back(&mut cluster, 2, &copy);
+    (1..3).for_each(|member| cluster.launch(member));
+    expect_line(&cluster, 2, IS_COPY);
+    cluster.kill(1);
+    let mut command = cluster.build_launch_command(1);
+    let plan = run_to_completion(
+        command.arg("--kvorum-recover=plan"),
+        "",
+        Duration::from_mins(2),
+    );
+    assert!(plan.stdout.contains("Kept: this member's data"), "{plan:?}");
 }
 
 /// A rolling backup leaves copies of which most are from before a start that a peer has seen.

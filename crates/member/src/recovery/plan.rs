@@ -80,6 +80,9 @@ pub struct PeerPosition {
     /// Differs between any two starts of a member.
     #[serde(default)]
     process: u64,
+    /// Its disk is an old copy, so it helps to elect a leader only while all voters run.
+    #[serde(default)]
+    is_old_copy: bool,
 }
 
 impl PeerPosition {
@@ -100,6 +103,7 @@ impl PeerPosition {
             history: core.history(),
             revision: Some(core.applied_state().read_view().keys.current_revision()),
             process: core.boot_nonce(),
+            is_old_copy: core.is_old_copy(),
         }
     }
 
@@ -270,12 +274,16 @@ impl RecoveryPlan<'_> {
 
     /// Whether this member of the survivor's own list could still vote.
     fn is_left(&self, id: MemberId) -> bool {
+        let is_voter = |id| self.membership.voters().any(|it| it.id() == id);
+        let lacks_voter = (self.peers.iter())
+            .any(|(peer, answer)| is_voter(peer.id()) && matches!(answer, PeerAnswer::Silent(_)));
         let can_vote = |(peer, answer): &(&ClusterMember, PeerAnswer)| match answer {
             PeerAnswer::Silent(_) => false,
             PeerAnswer::TlsFailure(_) | PeerAnswer::Unsupported => peer.id() == id,
             // An empty member that has served before stops as soon as it reaches this one.
             PeerAnswer::Position(it) => {
                 it.member == id.0
+                    && !(it.is_old_copy && lacks_voter)
                     && (self.standing(answer) == Some(Standing::Fellow) || !peer.has_published())
             }
         };
