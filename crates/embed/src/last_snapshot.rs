@@ -1,7 +1,7 @@
 //! Saves what can be saved when another program has destroyed the member's open WAL file.
 //!
-//! The writes since the last checkpoint are then only in memory. Other voters have them too, but a sole voter must write
-//! them out before it ends.
+//! The writes since the last checkpoint are then only in memory. The member writes them out before it ends, even if it has
+//! peers: those may lag, or the same job may have run on their hosts.
 
 use kvorum_member::repair::{COPY_MARKER, create_marker};
 use kvorum_runtime::RunningMember;
@@ -16,31 +16,26 @@ pub(crate) fn save_if_wal_is_destroyed(
     running: &RunningMember,
 ) -> Option<String> {
     let error = directory.find_destroyed_wal_file()?;
-    let (files, member) = (directory.files(), &running.member);
-    let (own, cluster) = (member.identity().member, member.read_view().cluster);
-    let has_peers = cluster.membership.voters().any(|it| it.id() != own);
+    let files = directory.files();
     // An older copy of a WAL file is valid, so only this marker keeps the next start from serving less than was
     // acknowledged. A start notices a missing WAL by itself, and may then replace the member.
-    if !has_peers || files.vfs.find_overwritten_file().is_some() {
-        // This fails if the whole data directory has been deleted, and then no start needs it.
+    if files.vfs.find_overwritten_file().is_some() {
+        // This fails only if the state directory is gone too, and then no start needs it.
         let _ = create_marker(&files.vfs, files.state_directory().path(), COPY_MARKER);
-    }
-    if has_peers {
-        return Some(format!(
-            "{error}. The other members have the data; replace this one"
-        ));
     }
     let path = files.member.join(FILE_NAME);
     let unfinished = path.with_added_extension("part");
     let state = running.state_after_failure()?;
+    let remedy = "If the other members have a quorum, replace this one. Otherwise";
     Some(
         match kvorum_snapshot::save(&files.vfs, state, &unfinished, &path) {
             Ok(()) => format!(
-                "{error}. The member has saved all of its data as {}; copy that file elsewhere, and restore it",
+                "{error}. The member has saved all of its data as {}. {remedy} copy that file elsewhere, and restore it; \
+                 of several such files, take the one with the highest revision",
                 path.display()
             ),
             Err(cause) => format!(
-                "{error}. The member cannot save its data ({cause}); restore it from a snapshot or backup"
+                "{error}. The member cannot save its data ({cause}). {remedy} restore a snapshot or backup"
             ),
         },
     )

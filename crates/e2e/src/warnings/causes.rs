@@ -260,6 +260,7 @@ pub const JOIN: Cause = &[
 pub const RECOVERY: Cause = &[
     "--force-new-cluster is discarding uncommitted WAL entries",
     "ignoring --force-new-cluster",
+    "ignoring --kvorum-join and --kvorum-replace-lost",
     "ignoring --kvorum-recover",
     "recovered the cluster from a lost quorum",
     "refused to recover the cluster",

@@ -255,6 +255,22 @@ fn single_member_saves_its_data_when_its_wal_file_is_destroyed() {
     }
 }
 
+/// Each member said that the others had the data.
+#[test]
+fn all_members_save_their_data_when_one_job_deletes_their_wals() {
+    warnings::allow(causes::EXIT);
+    let mut cluster = TestCluster::start(&[Kvorum; 3], &[]).expect("Kvorum is built");
+    put_keys(&cluster, 1).expect("the cluster serves");
+    let members = [0, 1, 2].map(|index| cluster.data_directory(index).join("member"));
+    for member in &members {
+        fs::remove_dir_all(member.join("wal")).expect("a directory");
+    }
+    for (index, member) in members.iter().enumerate() {
+        assert_eq!(cluster.wait_exit(index).0.code(), Some(1));
+        assert!(member.join("last-snapshot.db").exists(), "member {index}");
+    }
+}
+
 /// It would otherwise join under a new ID, and so retire the member on the volume.
 #[test]
 fn member_that_waits_to_join_stops_when_its_volume_arrives() {

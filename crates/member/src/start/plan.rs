@@ -419,6 +419,18 @@ impl<'a> Planner<'a> {
                           cluster again, first start the member once without it";
             warnings.push(("ignoring --force-new-cluster", reason.to_owned()));
         }
+        let is_member = matches!(self.contents.data, Data::Member(_));
+        if !is_member
+            && settings.forces(self.disk)
+            && (settings.join.joins || settings.join.replaces_lost)
+        {
+            let reason = "--force-new-cluster is set, and a member that forces a new cluster asks no other to take it; \
+                          remove that flag";
+            warnings.push((
+                "ignoring --kvorum-join and --kvorum-replace-lost",
+                reason.to_owned(),
+            ));
+        }
         let strangers = self.answers.peers.iter().flat_map(PeerAnswers::strangers);
         for list in strangers.filter(|_| !settings.is_cluster_existing) {
             let message = "ignoring a peer of another cluster; if this member belongs to that one, check \

@@ -52,7 +52,8 @@ pub enum Refusal {
     #[error(
         "{directory} holds a member's data (member/state), but {wal} has no write-ahead log; nothing \
          was changed; check --wal-dir, and that its volume is mounted; after a restore without that flag, move the \
-         files in member/wal there; if the log is lost, empty the data directory and replace the member"
+         files in member/wal there; if the log is lost, move the data directory aside, and replace the member if the others \
+         have a quorum, or else restore a snapshot, such as any member/last-snapshot.db"
     )]
     StateWithoutLog {
         /// Path of the data directory.
@@ -69,15 +70,16 @@ pub enum Refusal {
     /// An earlier process found this member running elsewhere, or its log cut short.
     #[error(
         "this data directory is a copy: its member was found running elsewhere, or had acknowledged writes that it lacks; if this host is a \
-         clone, empty the directory; if the disk was rolled back or has lost writes, empty it and replace the member; restore a single member, from member/last-snapshot.db \
-         if it has saved that; to recover a lost cluster from it, first delete member/state/is-a-copy"
+         clone, empty the directory; if the disk was rolled back or has lost writes, move it aside, and replace the member if the \
+         others have a quorum, or else restore a snapshot, such as any member/last-snapshot.db; to recover a lost cluster from it, first delete member/state/is-a-copy"
     )]
     Copy,
     /// An earlier process has learned of the member's removal. With other removed members it could form the old cluster.
     #[error(
         "the member has been permanently removed from the cluster; to use this host again, move its data and any --wal-dir aside, and add \
          it as a new member; `etcdutl snapshot save FILE --data-dir DIR` saves that data; if a forced or recovered \
-         member has removed this one by mistake, stop that member, and delete the file `removed` in member/state and any --wal-dir here"
+         member has removed this one by mistake, stop that member, move its data aside so that it cannot do so again, and delete \
+         the file `removed` in member/state and any --wal-dir here"
     )]
     Removed,
     /// The checkpoint cannot be opened, and the member may ask no peer.

@@ -148,8 +148,8 @@ impl Consensus {
                     "remote-peer-id" = %from,
                     "this member and the peer have different histories: the peer has removed it by a recovery or \
                      --force-new-cluster, and may lack writes that this member has; keep the data directory until \
-                     you know; if that was a mistake, stop the peer, delete the file `removed` in member/state and any --wal-dir here, and \
-                     start this member again"
+                     you know; if that was a mistake, stop the peer, move its data aside so that it cannot do so again, \
+                     delete the file `removed` in member/state and any --wal-dir here, and start this member again"
                 );
             }
             return self.halt_as_removed();
