@@ -411,6 +411,11 @@ impl ShortageRule {
         2 * others.iter().filter(has_room).count() <= others.len() + 1
     }
 
+    /// How much of the log this member can still take, if it is near its memory limit.
+    pub(super) fn memory_margin_bytes(&self) -> Option<u64> {
+        self.own.get(&Resource::Memory).map(|it| it.spare_bytes)
+    }
+
     /// Whether this peer would have to hand the leadership on.
     pub(super) fn is_peer_short(&self, peer: MemberId) -> bool {
         self.notice_of(peer)

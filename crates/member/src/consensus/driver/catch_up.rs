@@ -112,9 +112,13 @@ impl Consensus {
     /// Whether `message` has only entries that no quorum waits for, and that would pile up before apply.
     pub(super) fn is_append_too_far_ahead_of_apply(&self, message: &Message) -> bool {
         let log = &self.node.raft.raft_log;
+        // An entry counts in the member's need only once it is applied, so near the limit no backlog may build up.
+        let bytes_max = (self.shortage.memory_margin_bytes())
+            .unwrap_or(u64::MAX)
+            .min(self.config.unapplied_bytes_max);
         // Uncommitted entries may never be applied, and this very message may have to replace them.
         message.msg_type == MessageType::MsgAppend
-            && self.node.store().unapplied_bytes() > self.config.unapplied_bytes_max
+            && self.node.store().unapplied_bytes() > bytes_max
             && log.committed == log.last_index()
             && message
                 .entries

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use super::super::{ConsensusInput, ConsensusOutput, UNAPPLIED_BYTES_MAX};
+use super::super::{ConsensusInput, ConsensusOutput, Resource, Shortage, UNAPPLIED_BYTES_MAX};
 use super::cluster::RaftTestCluster;
 use super::member::{PausableComponent, TestMember, config};
 
@@ -39,6 +39,37 @@ fn byte_limit_includes_committed_unapplied_entries() {
         count_accepted(member, 2 * FITTING_PROPOSALS),
         2 * FITTING_PROPOSALS
     );
+}
+
+/// Entries count in a member's need only once they are applied, so a backlog that it took near its limit got it killed.
+#[test]
+fn lagging_member_near_its_memory_limit_takes_no_backlog() {
+    const ENTRY_BYTES: usize = 2 << 20;
+    let mut cluster = RaftTestCluster::new(3);
+    let leader = cluster.elect_leader();
+    let lagging = (leader + 1) % 3;
+    let last =
+        |cluster: &RaftTestCluster, index: usize| cluster.members[index].consensus.status().last.0;
+    let before = last(&cluster, lagging);
+    cluster.members[lagging].pause(PausableComponent::Network);
+    for id in 1..=10 {
+        cluster.members[leader].propose(id, &PROPOSAL[..ENTRY_BYTES]);
+        cluster.run_until_idle();
+    }
+    let shortage = Shortage {
+        is_acute: false,
+        spare_bytes: ENTRY_BYTES as u64 / 2,
+    };
+    let member = &mut cluster.members[lagging];
+    member.input(ConsensusInput::Shortage(Resource::Memory, Some(shortage)));
+    member.pause(PausableComponent::Apply);
+    member.resume(PausableComponent::Network);
+    (0..5).for_each(|_| cluster.tick());
+    assert_eq!(last(&cluster, lagging), before + 1);
+
+    cluster.members[lagging].resume(PausableComponent::Apply);
+    (0..100).for_each(|_| cluster.tick());
+    assert_eq!(last(&cluster, lagging), last(&cluster, leader));
 }
 
 /// raft-rs keeps a leader's count of uncommitted bytes after it steps down.
