@@ -16,8 +16,8 @@ use kvorum_client::{Tls, TlsOptions};
 use kvorum_proto::etcdserverpb::{PutRequest, PutResponse};
 use kvorum_proto::grpc::INSISTING_HEADER_LIST_BYTES;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use crate::machine_time::timeout_ignoring_stalls;
@@ -61,6 +61,10 @@ impl From<h2::Error> for RawGrpcError {
     fn from(error: h2::Error) -> Self {
         RawGrpcError::Transport(error.to_string())
     }
+}
+
+fn broken(error: impl fmt::Display) -> RawGrpcError {
+    RawGrpcError::Transport(error.to_string())
 }
 
 /// Runs a future on a new single-threaded runtime.
@@ -120,6 +124,21 @@ impl RawGrpcConnection {
         Self::open_at_with_window(address, None, bytes).await
     }
 
+    /// Connects to localhost with large windows, and reads only the first `bytes` from the socket. It can still send.
+    ///
+    /// # Errors
+    /// The connection or the HTTP/2 handshake fails.
+    pub async fn open_and_stall_after(port: u16, bytes: u64) -> Result<Self, RawGrpcError> {
+        let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await;
+        let (reader, writer) = socket.map_err(broken)?.into_split();
+        let (silence, other_end) = tokio::io::duplex(1);
+        // Dropping it would end the input.
+        std::mem::forget(other_end);
+        let socket = tokio::io::join(reader.take(bytes).chain(silence), writer);
+        let origin = format!("http://127.0.0.1:{port}");
+        Self::handshake(socket, origin, WINDOW, HEADER_LIST_BYTES).await
+    }
+
     /// Like [`Self::open_with_window`], for a server on any host.
     ///
     /// # Errors
@@ -143,18 +162,55 @@ impl RawGrpcConnection {
         Self::connect(address, Some(options), WINDOW, HEADER_LIST_BYTES).await
     }
 
+    /// Connects with large windows over a link that delivers `bytes_per_second` from the server, and uploads at full speed.
+    ///
+    /// # Errors
+    /// A file is unusable, or the connection or a handshake fails.
+    pub async fn open_with_download_rate(
+        address: SocketAddr,
+        tls: Option<&TlsOptions>,
+        bytes_per_second: u32,
+    ) -> Result<Self, RawGrpcError> {
+        /// Small, so that the reply waits in the server instead.
+        const BUFFER_BYTES: usize = 16 << 10;
+        let socket = TcpSocket::new_v4().map_err(broken)?;
+        socket
+            .set_recv_buffer_size(BUFFER_BYTES as u32)
+            .map_err(broken)?;
+        socket.set_nodelay(true).map_err(broken)?;
+        let (mut reader, writer) = socket.connect(address).await.map_err(broken)?.into_split();
+        let (paced, mut feed) = tokio::io::duplex(BUFFER_BYTES);
+        tokio::spawn(async move {
+            let mut buffer = vec![0; BUFFER_BYTES / 4];
+            while let Ok(length @ 1..) = reader.read(&mut buffer).await
+                && feed.write_all(&buffer[..length]).await.is_ok()
+            {
+                tokio::time::sleep(Duration::from_secs(length as u64) / bytes_per_second).await;
+            }
+        });
+        let socket = tokio::io::join(paced, writer);
+        Self::secure_and_handshake(socket, address, tls, WINDOW, HEADER_LIST_BYTES).await
+    }
+
     async fn connect(
         address: SocketAddr,
         tls: Option<&TlsOptions>,
         window: u32,
         header_list_bytes: u32,
     ) -> Result<Self, RawGrpcError> {
-        fn broken(error: impl fmt::Display) -> RawGrpcError {
-            RawGrpcError::Transport(error.to_string())
-        }
-        let tls = tls.map(Tls::new).transpose().map_err(broken)?;
         let socket = TcpStream::connect(address).await.map_err(broken)?;
         socket.set_nodelay(true).map_err(broken)?;
+        Self::secure_and_handshake(socket, address, tls, window, header_list_bytes).await
+    }
+
+    async fn secure_and_handshake(
+        socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        address: SocketAddr,
+        tls: Option<&TlsOptions>,
+        window: u32,
+        header_list_bytes: u32,
+    ) -> Result<Self, RawGrpcError> {
+        let tls = tls.map(Tls::new).transpose().map_err(broken)?;
         let Some(tls) = tls else {
             return Self::handshake(
                 socket,

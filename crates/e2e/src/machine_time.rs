@@ -23,7 +23,7 @@ const STEP_MAX: Duration = Duration::from_millis(15);
 const WAIT_STEP: Duration = Duration::from_secs(1);
 
 /// Returns `None` if the future is not ready within `limit`, accurate to a second.
-pub(crate) async fn timeout_ignoring_stalls<T>(
+pub async fn timeout_ignoring_stalls<T>(
     limit: Duration,
     future: impl Future<Output = T>,
 ) -> Option<T> {

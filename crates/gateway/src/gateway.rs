@@ -1,5 +1,6 @@
 //! Answers a JSON request by calling the gRPC method behind its path.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use kvorum_transport::{
@@ -136,8 +137,13 @@ impl JsonGateway {
             return Err(Status::deadline_exceeded());
         }
         if route.kind == MethodKind::Unary {
-            let reply = self.caller.call_lazily(route.method, context, request);
-            return responses::unary_response(route.response, reply.await?);
+            let peer = Arc::clone(&context.peer);
+            let reply = self
+                .caller
+                .call_lazily(route.method, context, request)
+                .await?;
+            let (reply, memory) = self.caller.memory_to_convert(reply, &peer).await;
+            return responses::unary_response(route.response, reply, memory);
         }
         let mut call = self.caller.open_stream(route.method, context)?;
         call.send(request);

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use kvorum_transport::http_responses::{self, json_string};
 use kvorum_transport::{
-    Code, HttpResponse, OutgoingHttpBody, ReplyBody, Status, StreamingHttpResponse, YieldingChunks,
+    Code, HttpResponse, OutgoingHttpBody, ReplyBody, ReplyMemory, Status, StreamingHttpResponse,
+    YieldingChunks,
 };
 
 use crate::json::{self, ChunkedJsonEncoder, EncodeError};
@@ -26,12 +27,13 @@ pub(crate) fn success(body: OutgoingHttpBody) -> StreamingHttpResponse {
 pub(crate) fn unary_response(
     message: &'static Message,
     reply: ReplyBody,
+    memory: ReplyMemory,
 ) -> Result<StreamingHttpResponse, Status> {
     let (length, source) = reply.into_chunks();
     let mut rest = ChunkedJsonEncoder::new(message, length, source);
     let first = rest.next_chunk().map_err(internal_error)?;
     Ok(success(if rest.is_finished() {
-        OutgoingHttpBody::Whole(first)
+        OutgoingHttpBody::Whole(memory.attach_to(first))
     } else {
         // After an error the JSON stays unfinished, so the client cannot mistake it for the whole reply.
         let rest = std::iter::from_fn(move || match rest.is_finished() {
@@ -39,7 +41,9 @@ pub(crate) fn unary_response(
             false => rest.next_chunk().map_err(internal_error).ok(),
         });
         OutgoingHttpBody::Chunked(Box::new(YieldingChunks::new(
-            std::iter::once(first).chain(rest),
+            std::iter::once(first)
+                .chain(rest)
+                .map(move |chunk| memory.attach_to(chunk)),
         )))
     }))
 }

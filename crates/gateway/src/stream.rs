@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvorum_transport::{
-    Code, HTTP_RESPONSE_BUFFER_BYTES, OutgoingHttpBody, ReplyBody, Status, StreamEvent,
-    StreamingCall, StreamingHttpResponse,
+    Code, HTTP_RESPONSE_BUFFER_BYTES, OutgoingHttpBody, ReplyBody, ReplyMemory, Status,
+    StreamEvent, StreamingCall, StreamingHttpResponse,
 };
 
 use crate::requests::JsonRequestReader;
@@ -18,7 +18,7 @@ use crate::schema::Route;
 const EMPTY_WATCH: &str =
     r#"no watch request in the body; expected {"create_request":{"key":"BASE64"}}"#;
 
-/// Larger replies wait for memory before they are converted.
+/// Larger replies always reserve memory before they are converted.
 const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
 
 /// Larger replies are converted while they are sent, in several HTTP chunks. An event with the largest default value
@@ -103,19 +103,14 @@ impl JsonStreamingCall {
         let (message, length) = (self.route.response, reply.wire_len());
         let is_small = length <= SMALL_REPLY_BYTES_MAX;
         let is_whole = is_small || (self.route.is_watch() && length <= ONE_CHUNK_REPLY_BYTES_MAX);
-        let memory = match reply.reservation() {
-            Some(memory) => Some(Arc::clone(memory)),
-            None if is_small => None,
+        let memory: ReplyMemory = match reply.reservation() {
+            Some(memory) => Arc::clone(memory).into(),
+            None if is_small => self.call.memory_to_convert(length).await,
             // It is held twice while it is converted, and base64 adds a third.
-            None if is_whole => Some(Arc::new(self.call.reserve(3 * length).await)),
-            None => Some(Arc::new(
-                self.call.reserve(HTTP_RESPONSE_BUFFER_BYTES).await,
-            )),
+            None if is_whole => Arc::new(self.call.reserve(3 * length).await).into(),
+            None => Arc::new(self.call.reserve(HTTP_RESPONSE_BUFFER_BYTES).await).into(),
         };
-        let hold = move |chunk| match &memory {
-            Some(memory) => memory.attach_to(chunk),
-            None => chunk,
-        };
+        let hold = move |chunk| memory.attach_to(chunk);
         if is_whole {
             let line = responses::encode_stream_reply_as_json_line(message, &reply.into_message())?;
             return Ok(Some(hold(line)));

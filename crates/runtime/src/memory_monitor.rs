@@ -47,7 +47,9 @@ pub fn spawn_monitor_thread(member: MemberHandle, config: &Config) -> io::Result
     let mut monitor = MemoryMonitor {
         member,
         tmpfs_directories: system::tmpfs_directories(config),
-        next_limit_read: config.kvorum_memory_limit.is_none().then_some(now),
+        limit_flag: config.kvorum_memory_limit,
+        next_limit_read: now,
+        socket_statistics_file: None,
         anonymous_bytes: 0,
         scan_times: [Duration::ZERO; 2],
         next_release: now,
@@ -78,8 +80,10 @@ pub fn spawn_monitor_thread(member: MemberHandle, config: &Config) -> io::Result
 struct MemoryMonitor {
     member: MemberHandle,
     tmpfs_directories: Vec<PathBuf>,
-    /// `None` if a flag sets the limit.
-    next_limit_read: Option<Instant>,
+    limit_flag: Option<u64>,
+    next_limit_read: Instant,
+    /// Where the cgroup that has the limit tells the memory of its sockets.
+    socket_statistics_file: Option<PathBuf>,
     /// The last measurement that succeeded.
     anonymous_bytes: u64,
     /// How long the last two scans of the tmpfs took.
@@ -114,7 +118,8 @@ impl MemoryMonitor {
             .map(|it| system::file_bytes(it))
             .sum();
         self.scan_times = [self.scan_times[1], scan_started.elapsed()];
-        let mut used_bytes = self.measure_anonymous_bytes() + file_bytes;
+        let kernel_bytes = file_bytes + self.socket_bytes();
+        let mut used_bytes = self.measure_anonymous_bytes() + kernel_bytes;
         // The allocator keeps freed memory, which must not be the reason to hold back writes.
         if used_bytes + reserved_bytes >= plan.tight_bytes()
             && started >= self.next_release
@@ -122,7 +127,7 @@ impl MemoryMonitor {
         {
             release();
             self.next_release = Instant::now() + RELEASE_INTERVAL;
-            used_bytes = self.measure_anonymous_bytes() + file_bytes;
+            used_bytes = self.measure_anonymous_bytes() + kernel_bytes;
         }
         let needed_bytes = used_bytes + reserved_bytes;
         self.member.memory().record_need(needed_bytes);
@@ -152,19 +157,31 @@ impl MemoryMonitor {
         self.anonymous_bytes
     }
 
+    /// The transport knows only the output for clients. A cgroup also counts input, peers and closed connections.
+    fn socket_bytes(&self) -> u64 {
+        let charged = self
+            .socket_statistics_file
+            .as_deref()
+            .and_then(system::socket_bytes);
+        let output = self.member.memory().budget().sockets().bytes() as u64;
+        output.max(charged.unwrap_or(0))
+    }
+
     fn follow_limit(&mut self) {
         let now = Instant::now();
-        if self.next_limit_read.is_none_or(|due| now < due) {
+        if now < self.next_limit_read {
             return;
         }
-        self.next_limit_read = Some(now + LIMIT_INTERVAL);
+        self.next_limit_read = now + LIMIT_INTERVAL;
         let previous_bytes = self.member.memory().plan().limit_bytes;
-        if let Some(limit_bytes) = current_limit_bytes(None)
+        if let Some(limit_bytes) = current_limit_bytes(self.limit_flag)
             && Some(limit_bytes) != previous_bytes
         {
             info!(limit_bytes, previous_bytes, "the memory limit has changed");
             self.member.memory().set_limit(limit_bytes);
         }
+        let limit_bytes = self.member.memory().plan().limit_bytes;
+        self.socket_statistics_file = limit_bytes.and_then(system::socket_statistics_file);
     }
 
     fn report(&mut self, used_bytes: u64, reserved_bytes: u64, now: Instant) {

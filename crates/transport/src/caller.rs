@@ -15,7 +15,7 @@ use super::completion::{Completion, CompletionQueue, ReplyObserver};
 use super::routes::GrpcRouteTable;
 use super::service::run_turn;
 use super::stream::{NextStreamOutput, StreamReplyReceiver};
-use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody};
+use super::{Call, Code, Metadata, MethodKind, RemoteClient, ReplyBody, ReplyMemory};
 use super::{ClientBudget, ClientKey, HTTP_RESPONSE_BUFFER_BYTES, ReadOutcome, Reservation};
 use super::{ReplySink, RequestStream, Service, Status, StreamSink};
 use kvorum_metrics::{CallStartTime, GrpcMetrics, Metrics};
@@ -133,6 +133,25 @@ impl InProcessCaller {
         let body = result?;
         call_metrics.record_sent(&body);
         Ok(body)
+    }
+
+    /// Waits for the memory to convert a unary reply for `peer`. Attach it to the converted chunks.
+    pub async fn memory_to_convert(
+        &self,
+        reply: ReplyBody,
+        peer: &RemoteClient,
+    ) -> (ReplyBody, ReplyMemory) {
+        let sizes = (reply.wire_len(), reply.lazy_len());
+        let memory = match reply.reservation().cloned() {
+            Some(reserved) => ReplyMemory::from(reserved),
+            None => {
+                self.0
+                    .budget
+                    .memory_to_convert(sizes, || ClientKey::new(None, peer))
+                    .await
+            }
+        };
+        (reply, memory)
     }
 
     /// Starts a call of the streaming method at `path`, such as `/etcdserverpb.Watch/Watch`.
@@ -323,6 +342,15 @@ impl StreamingCall {
     pub fn reserve(&self, bytes: usize) -> impl Future<Output = Reservation> + Send + use<> {
         let (budget, client) = (Arc::clone(&self.callee.budget), self.client.clone());
         async move { budget.reserve_for_read(client, bytes).await }
+    }
+
+    /// Like [`InProcessCaller::memory_to_convert`], for an encoded reply of `length` bytes.
+    pub fn memory_to_convert(
+        &self,
+        length: usize,
+    ) -> impl Future<Output = ReplyMemory> + Send + use<> {
+        let (budget, client) = (Arc::clone(&self.callee.budget), self.client.clone());
+        async move { budget.memory_to_convert((length, 0), || client).await }
     }
 
     /// Half-closes the call: no more requests, but replies still arrive.

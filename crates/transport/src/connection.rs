@@ -64,6 +64,9 @@ const WAITING_REQUESTS_MIN: usize = 2500;
 /// Above this many abandoned calls the socket is not read. This bounds the cost of a rapid reset attack.
 const ABANDONED_MAX: usize = 1024;
 
+/// While the outbox is full, the socket is read until this many more calls are open.
+const BACKLOG_CALLS_MAX: usize = 1024;
+
 /// Size of the read buffer that all connections of a thread share.
 pub(super) const READ_BYTES: usize = 64 * 1024;
 
@@ -123,10 +126,14 @@ pub(super) struct Http2ServerConnection {
     /// Read requests that wait for their time slice, or until the client has consumed earlier replies.
     deferred_reads: VecDeque<(u32, ReplyFn)>,
     heavy_reads: heavy_reads::HeavyReads,
-    /// The unsent replies that have no reservation.
+    /// The outbox, and the unsent replies that have no reservation.
     unsent_charge: Charge,
     needs_stall_check: bool,
-    stall_timer: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// The last check for stalls has spared a reply only because writes were not held back.
+    yields_to_writes: bool,
+    /// The open calls after the last read that found capacity in the outbox.
+    calls_before_backlog: usize,
     slice: TimeSlice,
     /// A time slice has ended with work left.
     must_yield: bool,
@@ -175,6 +182,8 @@ impl Http2ServerConnection {
             unsent_charge: Charge::new(settings.budget.unsent()),
             needs_stall_check: false,
             stall_timer: None,
+            yields_to_writes: false,
+            calls_before_backlog: 0,
             slice: TimeSlice::default(),
             must_yield: false,
             abandoned_calls: 0,
@@ -190,6 +199,7 @@ impl Http2ServerConnection {
             is_dismissed: false,
             shared: Arc::new(shared),
         };
+        connection.resize_outbox();
         connection.run_request_turn(&first[PREFACE.len().min(first.len())..]);
         connection
     }
@@ -709,9 +719,24 @@ impl Http2ServerConnection {
         true
     }
 
+    /// Whether more input fits. Replies that wait for a slow client do not stop it, or the keep-alives behind a large reply
+    /// would be read only after their leases have expired.
+    fn accepts_input(&self) -> bool {
+        let outbox = &self.http2.outbox;
+        outbox.has_capacity()
+            || outbox.has_capacity_for_control_frames()
+                && self.http2.stream_count() < self.calls_before_backlog + BACKLOG_CALLS_MAX
+    }
+
+    /// A large outbox saves system calls, but holds memory, and a small reply cannot pass what is in it.
+    fn resize_outbox(&mut self) {
+        let is_large = self.socket.is_fast() && !self.unsent_charge.meter.is_tight();
+        self.http2.outbox.set_large(is_large);
+    }
+
     /// Reads from the socket once and processes the received frames, unless backpressure applies.
     fn read_socket_and_process_frames(&mut self, cx: &mut Context<'_>) -> SocketReadResult {
-        if !self.http2.outbox.has_capacity() || self.abandoned_calls > ABANDONED_MAX {
+        if !self.accepts_input() || self.abandoned_calls > ABANDONED_MAX {
             return SocketReadResult::Paused;
         }
         READ_BUFFER.with_borrow_mut(|storage| {
@@ -719,7 +744,11 @@ impl Http2ServerConnection {
             match self.socket.poll_read(cx, &mut buffer) {
                 Poll::Pending => SocketReadResult::Pending,
                 Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {
+                    let had_capacity = self.http2.outbox.has_capacity();
                     self.run_request_turn(buffer.filled());
+                    if had_capacity {
+                        self.calls_before_backlog = self.http2.stream_count();
+                    }
                     SocketReadResult::Received
                 }
                 Poll::Ready(_) => SocketReadResult::Closed,
@@ -799,6 +828,7 @@ impl Http2ServerConnection {
                 Poll::Ready(Ok(bytes)) if bytes > 0 => {
                     self.http2.outbox.mark_written(bytes);
                     self.probes.on_written(bytes);
+                    self.resize_outbox();
                 }
                 Poll::Ready(_) => return Poll::Ready(()),
             }
@@ -810,8 +840,9 @@ impl Http2ServerConnection {
         let has_replied = !self.heavy_reads.is_empty() && self.poll_heavy_reads(cx);
         let (unsent_bytes, lazy_bytes) =
             (self.http2.unsent_bytes(), self.http2.lazy_stream_bytes());
+        let outbox_bytes = self.http2.outbox.unwritten_bytes();
         self.unsent_charge
-            .set(unsent_bytes - self.unsent_heavy_bytes() - lazy_bytes);
+            .set(unsent_bytes - self.unsent_heavy_bytes() - lazy_bytes + outbox_bytes);
         has_replied || (self.needs_stall_check || unsent_bytes > 0) && self.poll_stall_check(cx)
     }
 
@@ -912,7 +943,7 @@ impl Future for Http2ServerConnection {
         this.completions.drain_and_clear_waker(&mut this.batch);
         loop {
             let turn = self.poll_turn(cx);
-            let could_read = self.http2.outbox.has_capacity();
+            let could_read = self.accepts_input();
             // If the connection is ending, output that does not fit the socket buffer is dropped.
             let failed = self.poll_flush(cx);
             if turn.is_ready() || failed.is_ready() {
@@ -920,7 +951,7 @@ impl Future for Http2ServerConnection {
             }
             // The flush may have lifted the backpressure on socket reads or deferred reads.
             let can_resume = self.poll_budget(cx)
-                || !could_read && self.http2.outbox.has_capacity()
+                || !could_read && self.accepts_input()
                 || !self.deferred_reads.is_empty() && self.has_reply_capacity();
             if self.must_yield {
                 return yield_to_other_tasks(cx);

@@ -61,6 +61,7 @@ mod pings;
 mod rejections;
 mod reply;
 mod routes;
+mod send_buffer;
 mod server;
 mod service;
 mod sniff;
@@ -86,7 +87,7 @@ pub use kvorum_proto::grpc::Code;
 pub use body::{REPLY_BYTES_MAX, ReplyBody};
 pub use budget::{
     BudgetLimits, Charge, ClientBudget, HTTP_RESPONSE_BUFFER_BYTES, HeavyRead, MemoryMeter,
-    ReadOutcome,
+    ReadOutcome, ReplyMemory,
 };
 pub use caller::{CallContext, InProcessCaller, StreamEvent, StreamingCall};
 pub use config::{GRPC_OVERHEAD_BYTES, ListenerConfig, PortRole, SocketAddress, TransportSettings};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, UnixListener};
 
 use super::socket::AcceptedSocket;
-use super::tcp::{enable_tcp_keepalive, limit_unsent_bytes};
-use super::{HttpHandler, ListenerConfig, PortRole, Service, SocketAddress};
+use super::tcp::enable_tcp_keepalive;
+use super::{HttpHandler, ListenerConfig, Service, SocketAddress};
 
 /// A bound socket. Connections wait in its backlog until a [`TransportServer`](super::TransportServer)
 /// accepts them. Clones share the socket.
@@ -98,9 +98,6 @@ impl Listener {
                 address.set_ip(address.ip().to_canonical());
                 // Replies are already batched per turn, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
-                if self.config.port_role == PortRole::Client {
-                    limit_unsent_bytes(&stream);
-                }
                 Ok((AcceptedSocket::Tcp(stream), address.to_string()))
             }
             ListeningSocket::Unix(listener, _) => {

@@ -23,7 +23,7 @@ use super::socket::{AcceptedSocket, RewoundSocket};
 use super::stopping::wait_for_stop_signal;
 use super::wake_relay::WakeRelay;
 use super::{
-    HttpHandler, Listener, ReadinessGate, RemoteClient, Service, TransportSettings, http1,
+    HttpHandler, Listener, PortRole, ReadinessGate, RemoteClient, Service, TransportSettings, http1,
 };
 
 /// Pause after a failed accept, so that a lack of file descriptors does not turn into a busy loop.
@@ -94,7 +94,8 @@ impl TransportServer {
                 gated,
                 gate: gate.clone(),
                 quick_start_ends: Instant::now() + QUICK_START,
-                http: (listener.config.http.clone()).map(|it| settings.browsers.guard(it)),
+                http: (listener.config.http.clone())
+                    .map(|it| settings.browsers.guard(settings.budget.count_pages(it))),
                 opener: ConnectionOpener {
                     tls: listener.config.tls.clone(),
                     accepts_plaintext: listener.config.accepts_plaintext,
@@ -151,7 +152,10 @@ async fn accept_loop(
             () = wait_for_stop_signal(&mut stop) => break,
             Some(_) = connections.join_next() => {}
             (slot, accepted) = accepted => match accepted {
-                Ok((socket, address)) => {
+                Ok((mut socket, address)) => {
+                    if listener.config.port_role == PortRole::Client {
+                        socket = socket.metered(&endpoint.settings.budget, &address);
+                    }
                     let endpoint = Arc::clone(&endpoint);
                     connections.spawn(async move {
                         detect_protocol_and_serve(socket, address, &endpoint, slot).await;

@@ -195,6 +195,12 @@ impl StreamState {
         self.requests.load(Ordering::Acquire) < STREAM_REQUESTS_MAX
     }
 
+    /// Whether so many replies are queued that the client is sending requests without reading. A service that sends
+    /// unasked stays far below this.
+    pub(super) fn has_too_many_replies(&self) -> bool {
+        self.outbox.lock().messages.len() >= 4 * STREAM_QUEUED_MESSAGES_MAX
+    }
+
     /// Closes the stream and drops its queued replies.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);

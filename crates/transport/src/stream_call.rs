@@ -120,8 +120,11 @@ impl Http2StreamingCall {
         turn: &mut Turn,
         http2: &mut Http2Session<C>,
     ) -> Result<(), Status> {
-        // Backpressure: keep the receive window closed until the service catches up.
-        if !self.deliver_requests(turn)? {
+        // Backpressure: keep the receive window closed until the client and the service catch up. The call is polled
+        // again when its send buffer is empty.
+        let is_unread =
+            !http2.is_send_buffer_empty(self.stream) && self.state.has_too_many_replies();
+        if is_unread || !self.deliver_requests(turn)? {
             return Ok(());
         }
         self.release_window(http2);

@@ -18,12 +18,3 @@ pub(super) fn enable_tcp_keepalive(socket: impl AsFd, side: PortRole) -> io::Res
         PortRole::Peer => TcpKeepalive::BETWEEN_PEERS.enable(socket),
     }
 }
-
-/// Keeps megabytes from queueing in the kernel, where a small reply cannot pass them and no budget counts them. Data in
-/// flight is not limited.
-pub(super) fn limit_unsent_bytes(socket: &impl AsFd) {
-    /// Above this many unsent bytes in a client's socket, replies wait in the server.
-    const UNSENT_BYTES_MAX: u32 = 256 << 10;
-    // The connection works without the option.
-    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-}

@@ -9,6 +9,7 @@ mod gate;
 mod hostile;
 mod overload;
 mod requests;
+mod slow_clients;
 mod wakeups;
 
 use std::sync::atomic::Ordering;

@@ -156,6 +156,8 @@ impl WebSocketWriter {
         mut text: Bytes,
         ends_message: bool,
     ) -> Result<(), Error> {
+        // The library copies each frame, and that copy counts against the memory limit as long as the original exists.
+        let _counted = text.clone();
         if text.ends_with(b"\n") {
             text.truncate(text.len() - 1);
         }

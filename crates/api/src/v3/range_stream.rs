@@ -12,7 +12,7 @@ use kvorum_transport::{Call, ClientKey, Code, HTTP_RESPONSE_BUFFER_BYTES, ReplyB
 use prost::Message as _;
 use prost::encoding::WireType;
 
-use super::reads::ReadRequest as _;
+use super::reads::{ReadRequest as _, light_cost_max};
 use super::task_stream::PacedReplies;
 use super::{GrpcApi, access, decode, to_grpc_status, traffic};
 
@@ -36,7 +36,7 @@ pub(super) async fn send_pages(
     let view = member.read_view();
     request.authorize(member, &call, &view)?;
     let header = member.response_header(view.keys.current_revision());
-    let is_heavy = request.is_heavy(&view.keys);
+    let is_heavy = request.is_heavy(&view.keys, light_cost_max(member));
     let mut pages = RangePageIter::new(view.keys, &request, api.limits.request_bytes_max)
         .map_err(stream_error_to_status)?;
     let client = ClientKey::new(access::user_name(member, &call).as_deref(), &call.peer);

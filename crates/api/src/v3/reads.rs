@@ -17,6 +17,17 @@ use kvorum_transport::{
 
 use super::{access, audit, reserved, to_grpc_status, traffic};
 
+/// While unsent replies add up, a read above this cost is heavy. Otherwise each connection could leave a megabyte unread.
+const TIGHT_READ_COST_MAX: usize = 64;
+
+/// The cost above which a read is heavy at present.
+pub(super) fn light_cost_max(member: &MemberHandle) -> usize {
+    match member.memory().budget().unsent().is_tight() {
+        true => TIGHT_READ_COST_MAX,
+        false => LIGHT_READ_COST_MAX,
+    }
+}
+
 /// A request that only reads.
 pub(super) trait ReadRequest: Send + 'static {
     /// Excludes the reserved keys and checks the caller's permission.
@@ -26,7 +37,8 @@ pub(super) trait ReadRequest: Send + 'static {
         call: &Call,
         view: &ReadView,
     ) -> Result<(), Status>;
-    fn is_heavy(&self, keys: &View) -> bool;
+    /// Whether the read costs more than `cost_max`, in keys visited and KiB read.
+    fn is_heavy(&self, keys: &View, cost_max: usize) -> bool;
     fn memory_bytes(&self, keys: &View) -> usize;
     fn execute(&self, member: &MemberHandle, keys: &View) -> Result<ReplyBody, Status>;
     fn record_latency(member: &MemberHandle, latency: Duration);
@@ -58,8 +70,9 @@ impl<R: ReadRequest> Read<R> {
     /// Starts the read in the connection's task, once there is buffer space for its response.
     pub(super) fn start(mut self, member: MemberHandle, reply: ReplySink) {
         reply.start_read_in_caller_task(move || {
+            let cost_max = light_cost_max(&member);
             let heavy = member.with_read_view(|view| {
-                self.request.is_heavy(&view.keys).then(|| {
+                self.request.is_heavy(&view.keys, cost_max).then(|| {
                     // A caller without permission must not take a place in the pool.
                     let allowed = self.request.authorize(&member, &self.call, view);
                     allowed.map(|()| self.request.memory_bytes(&view.keys))
@@ -110,9 +123,8 @@ impl ReadRequest for RangeRequest {
             .map_err(|error| audit::deny(member, call, key, error))
     }
 
-    fn is_heavy(&self, keys: &View) -> bool {
-        !self.range_end.is_empty()
-            && keys.range_cost(self, LIGHT_READ_COST_MAX) > LIGHT_READ_COST_MAX
+    fn is_heavy(&self, keys: &View, cost_max: usize) -> bool {
+        !self.range_end.is_empty() && keys.range_cost(self, cost_max) > cost_max
     }
 
     fn memory_bytes(&self, keys: &View) -> usize {
@@ -150,8 +162,8 @@ impl ReadRequest for TxnRequest {
         })
     }
 
-    fn is_heavy(&self, keys: &View) -> bool {
-        read_txn_cost(keys, self, LIGHT_READ_COST_MAX) > LIGHT_READ_COST_MAX
+    fn is_heavy(&self, keys: &View, cost_max: usize) -> bool {
+        read_txn_cost(keys, self, cost_max) > cost_max
     }
 
     fn memory_bytes(&self, keys: &View) -> usize {
@@ -177,6 +189,9 @@ impl ReadRequest for TxnRequest {
 /// Larger range responses are encoded while being sent, so a stalled client does not pin a full copy.
 const EAGER_ENCODE_BYTES_MAX: usize = 1 << 20;
 
+/// The same while unsent replies add up.
+const TIGHT_EAGER_ENCODE_BYTES_MAX: usize = 64 << 10;
+
 /// A response whose pairs average more than this is sent straight from its records, which saves a copy.
 pub(super) const COPIED_PAIR_BYTES_MAX: usize = 16 << 10;
 
@@ -193,7 +208,9 @@ fn encode_range_result(
     let header = Some(&*header);
     let length = found.encoded_len(header);
     let is_small = |pairs: usize| {
-        length <= EAGER_ENCODE_BYTES_MAX && length <= COPIED_PAIR_BYTES_MAX * pairs.max(1)
+        let is_tight = || member.memory().budget().unsent().is_tight();
+        (length <= TIGHT_EAGER_ENCODE_BYTES_MAX || length <= EAGER_ENCODE_BYTES_MAX && !is_tight())
+            && length <= COPIED_PAIR_BYTES_MAX * pairs.max(1)
     };
     if !found.pair_count_if_read().is_some_and(is_small) {
         let chunks = found.into_chunks(header);

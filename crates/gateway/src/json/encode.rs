@@ -1,6 +1,6 @@
 //! Protobuf to JSON.
 //!
-//! The encoder keeps its own stack, so it can pause between any two fields at any depth: a list of a million keys is
+//! The encoder keeps its own stack, so it can pause between any two fields at any depth, and within a large value: a list of a million keys is
 //! sent chunk by chunk. It relies on the layout that our services write, where the elements of a list are adjacent
 //! and no other field occurs twice.
 
@@ -13,8 +13,11 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use super::scalars::encode_base64;
 use crate::schema::{Field, Kind, Label, Message};
 
-/// A JSON chunk ends after the first field that exceeds this size.
+/// A JSON chunk ends when it reaches this size. Only long keys and values are split for that.
 pub(super) const CHUNK_BYTES: usize = 64 * 1024;
+
+/// A longer key or value is split, so that a client that does not read holds no copy of it.
+const UNSPLIT_BYTES_MAX: usize = 4 * 1024;
 
 /// Extra JSON buffer capacity for field names and numbers, beyond the estimate from the protobuf size.
 const EXTRA_BYTES: usize = 512;
@@ -112,6 +115,8 @@ struct ProtobufToJson {
     stack: Vec<OpenJsonObject>,
     /// Bytes of the whole message that are not yet transcoded.
     remaining: usize,
+    /// The input begins with this many bytes of a value whose JSON string is not closed yet.
+    open_value_bytes: usize,
 }
 
 impl ProtobufToJson {
@@ -119,6 +124,7 @@ impl ProtobufToJson {
         Self {
             stack: vec![OpenJsonObject::new(message, 0)],
             remaining: length,
+            open_value_bytes: 0,
         }
     }
 
@@ -131,6 +137,15 @@ impl ProtobufToJson {
     ) -> Result<usize, EncodeError> {
         let mut consumed = 0;
         while let Some(object) = self.stack.last_mut() {
+            if self.open_value_bytes > 0 {
+                let value = &input[consumed..][..self.open_value_bytes];
+                let written = write_part_of_value(value, out, out_bytes);
+                consumed += written;
+                self.open_value_bytes -= written;
+                if self.open_value_bytes > 0 {
+                    break;
+                }
+            }
             if self.remaining == object.end {
                 object.write_closing_brackets(out);
                 self.stack.pop();
@@ -162,6 +177,10 @@ impl ProtobufToJson {
             if let Kind::Message(inner) = field.kind {
                 let end = object.remaining_after(self.remaining, number as usize)?;
                 self.stack.push(OpenJsonObject::new(inner, end));
+            } else if matches!(field.kind, Kind::Bytes) && content.len() > UNSPLIT_BYTES_MAX {
+                out.push(b'"');
+                consumed -= content.len();
+                self.open_value_bytes = content.len();
             } else {
                 write_scalar(field.kind, number, content, out);
             }
@@ -219,6 +238,17 @@ impl OpenJsonObject {
         }
         out.push(b'}');
     }
+}
+
+/// Encodes the start of `value` until `out` has `out_bytes`, and closes the string at its end. Returns the bytes encoded.
+fn write_part_of_value(value: &[u8], out: &mut Vec<u8>, out_bytes: usize) -> usize {
+    // Base64 has no padding after a multiple of three bytes.
+    let length = (out_bytes.saturating_sub(out.len()).div_ceil(4) * 3).min(value.len());
+    encode_base64(&value[..length], out);
+    if length == value.len() {
+        out.push(b'"');
+    }
+    length
 }
 
 fn write_scalar(kind: Kind, number: u64, content: &[u8], out: &mut Vec<u8>) {

@@ -192,3 +192,27 @@ fn stream_replies_list_their_fields_by_number() {
         br#"{"remaining_bytes":"1","blob":"YQ==","version":"v"}"#
     );
 }
+
+/// Guards against one chunk per value, of which each client that did not read held a copy.
+#[test]
+fn large_values_are_split_into_chunks() {
+    let route = Route::find("/v3/kv/range").unwrap();
+    let pair = |bytes: usize| KeyValue {
+        key: "key".into(),
+        value: (0..bytes).map(|it| it as u8).collect(),
+        ..KeyValue::default()
+    };
+    let reply = RangeResponse {
+        kvs: [500_000, 4097, 49_152, 49_153, 1, 200_002].map(pair).into(),
+        ..RangeResponse::default()
+    };
+    let (bytes, mut json) = (Bytes::from(reply.encode_to_vec()), Vec::new());
+    let mut chunks = ChunkedJsonEncoder::new(route.response, bytes.len(), [bytes].into_iter());
+    while !chunks.is_finished() {
+        let chunk = chunks.next_chunk().unwrap();
+        assert!((1..CHUNK_BYTES + 100).contains(&chunk.len()));
+        json.extend(chunk);
+    }
+    let decoded = decode(route.response, &json).unwrap();
+    assert!(RangeResponse::decode(&decoded[..]).unwrap() == reply);
+}

@@ -94,6 +94,7 @@ impl MemoryPlan {
             request_bytes: self.percent(1).min(REQUEST_BYTES_MAX) as usize,
             waiting_request_bytes: self.percent(15) as usize,
             unsent_bytes: self.percent(20) as usize,
+            socket_bytes: self.percent(15) as usize,
             watcher_bytes: self.percent(20) as usize,
             // Growth stops short of `tight_bytes`, from which history may give way.
             free_bytes: self.percent(65).saturating_sub(needed_bytes) as usize,

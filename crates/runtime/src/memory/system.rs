@@ -10,7 +10,7 @@ use rustix::io::Errno;
 /// `TMPFS_MAGIC` and `RAMFS_MAGIC` in `linux/magic.h`.
 const IN_MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Resident memory that the kernel cannot reclaim, if it is known.
+/// The memory that the kernel cannot drop, whether it is resident or swapped out, if it is known.
 pub(crate) fn anonymous_bytes() -> Option<u64> {
     resident_bytes(|path| read(path).unwrap_or_default())
 }
@@ -18,9 +18,38 @@ pub(crate) fn anonymous_bytes() -> Option<u64> {
 fn resident_bytes(read: impl Fn(&Path) -> String) -> Option<u64> {
     let status = read(Path::new("/proc/self/status"));
     // gVisor and Linux before 4.5 have no `RssAnon`. `VmRSS` is the last resort, because it includes the mapped segments.
-    kibibyte_fields(&status, "RssAnon:")
+    let resident = kibibyte_fields(&status, "RssAnon:")
         .or_else(|| kibibyte_fields(&read(Path::new("/proc/self/smaps")), "Anonymous:"))
-        .or_else(|| kibibyte_fields(&status, "VmRSS:"))
+        .or_else(|| kibibyte_fields(&status, "VmRSS:"))?;
+    // A cgroup at its limit swaps, so the resident part alone would never reach the limit.
+    Some(resident + kibibyte_fields(&status, "VmSwap:").unwrap_or(0))
+}
+
+/// The `memory.stat` of the process's cgroup, if that is of version 2 and its own limit is at most `limit_bytes`.
+///
+/// Only version 2 charges socket buffers to the limit. A cgroup with a higher limit, or none, may hold other programs.
+pub(crate) fn socket_statistics_file(limit_bytes: u64) -> Option<PathBuf> {
+    limited_cgroup(read, limit_bytes).map(|it| it.join("memory.stat"))
+}
+
+fn limited_cgroup(read: impl Fn(&Path) -> Option<String>, limit_bytes: u64) -> Option<PathBuf> {
+    let groups = read(Path::new("/proc/self/cgroup"))?;
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
+    let is_limited = |directory: &PathBuf| {
+        let limits = ["memory.max", "memory.high"].map(|file| read(&directory.join(file)));
+        let mut limits = limits.iter().flatten().filter_map(|it| limit_in_file(it));
+        limits.any(|bytes| bytes <= limit_bytes)
+    };
+    // A container may have its own group mounted as the root.
+    let directories = [group, ""].map(|it| Path::new("/sys/fs/cgroup").join(it));
+    directories.into_iter().find(is_limited)
+}
+
+/// The buffers of all sockets of a cgroup, for input and output.
+pub(crate) fn socket_bytes(statistics_file: &Path) -> Option<u64> {
+    let statistics = read(statistics_file)?;
+    let value = statistics.lines().find_map(|it| it.strip_prefix("sock "))?;
+    value.parse().ok()
 }
 
 /// The member's directories whose files are in memory. None is inside another.
@@ -120,10 +149,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_measured_without_rss_anon() {
+    fn memory_is_measured_with_swap_and_without_rss_anon() {
         let smaps = "Rss: 9 kB\nAnonymous: 1 kB\nRss: 9 kB\nAnonymous: 2 kB\n";
         for (status, smaps, expected) in [
             ("VmRSS: 20 kB\nRssAnon: 5 kB\n", smaps, Some(5 << 10)),
+            ("RssAnon: 5 kB\nVmSwap: 7 kB\n", smaps, Some(12 << 10)),
             ("VmRSS: 20 kB\n", smaps, Some(3 << 10)),
             ("VmRSS: 20 kB\n", "Anonymous: 0 kB\n", Some(20 << 10)),
             ("", "", None),
@@ -137,6 +167,34 @@ mod tests {
             };
             assert_eq!(resident_bytes(|path| read(path).to_owned()), expected);
         }
+    }
+
+    #[test]
+    fn sockets_of_a_cgroup_count_only_if_it_has_the_limit() {
+        for (groups, file, value, expected) in [
+            ("0::/a/b", "a/b/memory.max", "500\n", Some("a/b")),
+            ("0::/a/b", "a/b/memory.high", "400\n", Some("a/b")),
+            ("0::/docker/1", "memory.max", "500\n", Some("")),
+            ("0::/a/b", "a/b/memory.max", "501\n", None),
+            ("0::/a/b", "a/b/memory.max", "max\n", None),
+            ("0::/a/b", "a/memory.max", "500\n", None),
+            ("4:memory:/", "memory.max", "500\n", None),
+        ] {
+            let root = Path::new("/sys/fs/cgroup");
+            let read = |path: &Path| match path.to_str().unwrap() {
+                "/proc/self/cgroup" => Some(groups.to_owned()),
+                _ => (path == root.join(file)).then(|| value.to_owned()),
+            };
+            let expected = expected.map(|it| root.join(it));
+            assert_eq!(limited_cgroup(read, 500), expected, "{file}: {value}");
+        }
+    }
+
+    #[test]
+    fn socket_buffers_are_read_from_the_statistics() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, "anon 1\nsock_throttled 2\nsock 4096\n").unwrap();
+        assert_eq!(socket_bytes(file.path()), Some(4096));
     }
 
     /// Otherwise a lack of file descriptors would lift the limit.

@@ -26,7 +26,9 @@ impl MemoryMeter {
         })
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// The sum of all charges.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
@@ -41,7 +43,7 @@ impl MemoryMeter {
     }
 
     /// The number of [`Charge`]s, whatever their size.
-    pub(super) fn owners(&self) -> usize {
+    pub(crate) fn owners(&self) -> usize {
         self.owners.load(Ordering::Relaxed)
     }
 

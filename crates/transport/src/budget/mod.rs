@@ -5,6 +5,7 @@
 //!
 //! Each use has a share. It grows while the process has free memory, and shrinks when the process runs short.
 
+mod http_replies;
 mod meter;
 mod stalls;
 
@@ -14,9 +15,11 @@ use std::time::Duration;
 
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_threads::Mutex;
+use tokio::sync::Notify;
 
 use crate::fair_pool::{ClientKey, FairPool, Reservation};
 use crate::{RemoteClient, ReplyBody, Status};
+pub use http_replies::ReplyMemory;
 pub use meter::{Charge, MemoryMeter};
 pub(crate) use stalls::IdleChecks;
 
@@ -47,6 +50,8 @@ pub struct BudgetLimits {
     pub waiting_request_bytes: usize,
     /// Memory for other replies and watch events that clients have not read yet.
     pub unsent_bytes: usize,
+    /// Memory for the output that the kernel holds for clients.
+    pub socket_bytes: usize,
     /// Memory for watchers.
     pub watcher_bytes: usize,
     /// Memory that the process does not need at present. Reads, uploads, waiting requests and watchers grow into it.
@@ -74,6 +79,7 @@ impl Default for BudgetLimits {
             request_bytes: usize::MAX,
             waiting_request_bytes: usize::MAX,
             unsent_bytes: usize::MAX,
+            socket_bytes: usize::MAX,
             watcher_bytes: usize::MAX,
             free_bytes: 0,
             grown_pool_bytes_max: 0,
@@ -135,8 +141,13 @@ pub struct ClientBudget {
     pub(crate) requests: FairPool,
     pub(crate) waiting_requests: Arc<MemoryMeter>,
     unsent: Arc<MemoryMeter>,
+    sockets: Arc<MemoryMeter>,
+    /// The unsent pages that were encoded whole. They get as much as `unsent`.
+    pages: Arc<MemoryMeter>,
     watchers: Arc<MemoryMeter>,
     are_writes_held_back: AtomicBool,
+    /// Signals that writes have begun to be held back.
+    hold_began: Notify,
     heavy_reads: Counter,
     stalls: Counter,
 }
@@ -153,8 +164,11 @@ impl ClientBudget {
             requests: FairPool::new(limits.request_bytes),
             waiting_requests: MemoryMeter::new(limits.waiting_request_bytes),
             unsent: MemoryMeter::new(limits.unsent_bytes),
+            sockets: MemoryMeter::new(limits.socket_bytes),
+            pages: MemoryMeter::new(limits.unsent_bytes),
             watchers: MemoryMeter::new(limits.watcher_bytes),
             are_writes_held_back: AtomicBool::new(false),
+            hold_began: Notify::new(),
             heavy_reads: Counter::default(),
             stalls: Counter::default(),
         }
@@ -164,6 +178,12 @@ impl ClientBudget {
     #[must_use]
     pub fn unsent(&self) -> &Arc<MemoryMeter> {
         &self.unsent
+    }
+
+    /// The output that the kernel holds for clients, as last measured.
+    #[must_use]
+    pub fn sockets(&self) -> &Arc<MemoryMeter> {
+        &self.sockets
     }
 
     /// The memory of watchers.
@@ -192,8 +212,13 @@ impl ClientBudget {
         let waiting = limits.grown_pool(self.waiting_requests.bytes());
         self.waiting_requests
             .set_capacity(waiting.max(limits.waiting_request_bytes));
-        self.unsent
-            .set_capacity(limits.shrunk(limits.unsent_bytes, self.unsent.bytes()));
+        for (meter, share) in [
+            (&self.unsent, limits.unsent_bytes),
+            (&self.pages, limits.unsent_bytes),
+            (&self.sockets, limits.socket_bytes),
+        ] {
+            meter.set_capacity(limits.shrunk(share, meter.bytes()));
+        }
         let watchers = limits.grown(self.watchers.bytes());
         self.watchers
             .set_capacity(watchers.max(limits.watcher_bytes));
@@ -256,7 +281,8 @@ impl ClientBudget {
                 "requests",
                 self.uploads.held() + self.requests.held() + self.waiting_requests.bytes(),
             ),
-            ("unsent", self.unsent.bytes()),
+            ("unsent", self.unsent.bytes() + self.pages.bytes()),
+            ("sockets", self.sockets.bytes()),
         ] {
             metrics.memory_pool.with_labels(&[pool]).set(bytes as f64);
         }

@@ -1,5 +1,6 @@
 //! Takes memory back from calls whose client has stopped reading or sending, if other clients need it.
 
+use std::sync::Arc;
 use std::task::Context;
 
 use super::{CallState, Http2ServerConnection};
@@ -8,10 +9,11 @@ impl Http2ServerConnection {
     /// Returns whether a check was due. The timer runs only while the connection holds memory.
     #[cold]
     pub(super) fn poll_stall_check(&mut self, cx: &mut Context<'_>) -> bool {
-        let interval = self.shared.settings.budget.stall_check_interval();
-        let timer = self
-            .stall_timer
-            .get_or_insert_with(|| Box::pin(tokio::time::sleep(interval)));
+        let timer = self.stall_timer.get_or_insert_with(|| {
+            let budget = Arc::clone(&self.shared.settings.budget);
+            let yields_to_writes = std::mem::take(&mut self.yields_to_writes);
+            Box::pin(async move { budget.next_stall_check(yields_to_writes).await })
+        });
         if timer.as_mut().poll(cx).is_pending() {
             return false;
         }
@@ -22,7 +24,7 @@ impl Http2ServerConnection {
             self.shared
                 .settings
                 .budget
-                .record_stalled_calls(&self.peer, streams.len());
+                .record_stalled_calls(&self.peer.address, streams.len());
         }
         for stream in streams {
             if let Some(mut call) = self.http2.abort_stream(stream) {
@@ -35,6 +37,7 @@ impl Http2ServerConnection {
     fn mark_and_check_if_blocking_others(&mut self, stream: u32) -> bool {
         let budget = &self.shared.settings.budget;
         let unread = self.http2.mark_send_buffer_idle(stream);
+        self.yields_to_writes |= unread.yields_to_writes() && !budget.ends_unread_stream(unread);
         match self.http2.call_mut(stream) {
             Some(CallState::ReceivingRequest(receiving)) => {
                 self.needs_stall_check |= receiving.memory.is_some();

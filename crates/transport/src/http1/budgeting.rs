@@ -101,7 +101,7 @@ impl WriteStallGuard {
             ready!(self.timer.get_or_insert_with(start).as_mut().poll(cx));
             self.timer = None;
             if self.budget.ends_unread_reply(self.idle.count()) {
-                self.budget.record_stalled_calls(&self.peer, 1);
+                self.budget.record_stalled_calls(&self.peer.address, 1);
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }

@@ -8,7 +8,7 @@
 //!
 //! - Frames are limited to 16 KiB, header blocks to [`HEADER_BYTES_MAX`] decoded and twice that on the wire.
 //!   Frame headers count too, which stops floods of empty frames.
-//! - The socket is not read while the outbox is full, which bounds floods of settings, pings and resets.
+//! - The socket is not read while many control frames wait in a full outbox, which bounds floods of settings, pings and resets.
 //! - Resets caused by client errors are limited here. `connection` limits calls that the client resets while
 //!   a service processes them.
 //! - Request data is bounded by the receive window. Data for closed streams counts against the connection's
@@ -254,6 +254,10 @@ impl<C> Http2Session<C> {
 
     pub(super) fn has_streams(&self) -> bool {
         !self.streams.is_empty()
+    }
+
+    pub(super) fn stream_count(&self) -> usize {
+        self.streams.len()
     }
 
     /// Exchanges the stream table for `spare`, an empty one, unless a stream is open.

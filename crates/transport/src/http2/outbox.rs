@@ -11,9 +11,14 @@ use bytes::{Buf, Bytes};
 
 use crate::frames::{self, ErrorCode, PAYLOAD_BYTES_MAX};
 
-/// Once a connection's output buffer reaches this size, replies stay buffered in their streams and the socket
-/// is no longer read.
+/// Once a connection's output buffer reaches this size, replies stay buffered in their streams.
 pub(crate) const OUTBOX_BYTES_MAX: usize = 256 * 1024;
+
+/// The same for a slow client, and while memory is tight.
+const SMALL_OUTBOX_BYTES_MAX: usize = 32 * 1024;
+
+/// Headers and control frames cannot wait in a stream. A full outbox takes this many bytes of them behind its data.
+const CONTROL_BYTES_MAX: usize = 32 * 1024;
 
 /// Output buffers above this size are freed instead of reused.
 const OUTBOX_BYTES_KEPT: usize = 4 * OUTBOX_BYTES_MAX;
@@ -39,6 +44,9 @@ pub(crate) struct FrameOutbox {
     uncopied: VecDeque<(usize, Bytes)>,
     uncopied_bytes: usize,
     open_data: Option<OpenDataFrame>,
+    is_small: bool,
+    /// The unwritten bytes behind the last reply data.
+    control_bytes: usize,
     /// Set when response headers or data are written.
     wrote_response: bool,
     /// The highest stream ID that the server has reset.
@@ -59,7 +67,22 @@ impl FrameOutbox {
     }
 
     pub(crate) fn has_capacity(&self) -> bool {
-        self.unwritten_bytes() < OUTBOX_BYTES_MAX
+        self.unwritten_bytes() < self.capacity()
+    }
+
+    pub(crate) fn has_capacity_for_control_frames(&self) -> bool {
+        self.control_bytes < CONTROL_BYTES_MAX
+    }
+
+    pub(super) fn capacity(&self) -> usize {
+        match self.is_small {
+            true => SMALL_OUTBOX_BYTES_MAX,
+            false => OUTBOX_BYTES_MAX,
+        }
+    }
+
+    pub(crate) fn set_large(&mut self, is_large: bool) {
+        self.is_small = !is_large;
     }
 
     /// Calls `write` with the first unwritten bytes, which are usually all of them.
@@ -95,9 +118,10 @@ impl FrameOutbox {
             }
         }
         self.sent += bytes;
+        self.control_bytes = self.control_bytes.min(self.unwritten_bytes());
         if self.unwritten_bytes() == 0 {
             self.recycle_buffer();
-        } else if self.sent >= OUTBOX_BYTES_MAX {
+        } else if self.sent >= self.capacity() {
             self.discard_written_bytes();
         }
     }
@@ -135,7 +159,9 @@ impl FrameOutbox {
     pub(super) fn write(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         self.open_data = None;
         self.take_spare_buffer_if_unallocated();
+        let before = self.bytes.len();
         write(&mut self.bytes);
+        self.control_bytes += self.bytes.len() - before;
     }
 
     /// Writes a header block, with CONTINUATION frames if needed.
@@ -155,7 +181,7 @@ impl FrameOutbox {
 
     /// Writes `data` in as few DATA frames as possible.
     pub(super) fn write_data(&mut self, stream: u32, data: &Bytes) {
-        self.wrote_response = true;
+        (self.wrote_response, self.control_bytes) = (true, 0);
         self.take_spare_buffer_if_unallocated();
         let mut rest = &data[..];
         while !rest.is_empty() {
@@ -268,6 +294,21 @@ mod tests {
         let (mut outbox, data) = (FrameOutbox::default(), Bytes::from(vec![1; 10_000]));
         outbox.write_data(1, &data);
         outbox.with_unwritten(|slices| assert_eq!(slices[1].as_ptr(), data.as_ptr()));
+    }
+
+    #[test]
+    fn full_outbox_takes_a_limited_amount_of_control_frames() {
+        let mut outbox = FrameOutbox::default();
+        outbox.write_data(1, &vec![1; 2 * OUTBOX_BYTES_MAX].into());
+        let mut pings = 0;
+        while outbox.has_capacity_for_control_frames() {
+            outbox.write_ping(true, [0; 8]);
+            pings += 1;
+            assert!(pings <= CONTROL_BYTES_MAX / 16);
+        }
+        assert!(pings > 1000);
+        outbox.mark_written(outbox.unwritten_bytes() - 100);
+        assert!(outbox.has_capacity_for_control_frames());
     }
 
     /// Guards against keeping everything that was ever sent to a slow client.

@@ -269,7 +269,7 @@ impl<C> Http2Session<C> {
         self.send_queue.is_empty()
             && self.outbox.has_capacity()
             && window.min(self.send_window) >= bytes as i64
-            && bytes <= super::OUTBOX_BYTES_MAX
+            && bytes <= self.outbox.capacity()
     }
 
     /// Writes a reply straight to the outbox. Requires `can_send_now`.

@@ -6,6 +6,7 @@ mod connections;
 mod memory;
 mod prefix_quotas;
 mod random_life;
+mod unread;
 
 use std::process::Command;
 

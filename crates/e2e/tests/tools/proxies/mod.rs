@@ -5,5 +5,6 @@ mod forwarding;
 mod fragments;
 pub(crate) mod harness;
 mod sharing;
+mod slow_clients;
 mod tls;
 mod v2;

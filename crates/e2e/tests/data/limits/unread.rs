@@ -1,0 +1,171 @@
+//! Hundreds of clients stop reading. Their replies, in the member and in its sockets, stay within the memory limit.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use kvorum_e2e::cluster::TestCluster;
+use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::http;
+use kvorum_e2e::memory_guard::anonymous_bytes;
+use kvorum_e2e::peers::ServerUnderTest::Kvorum;
+use kvorum_proto::etcdserverpb::{RangeRequest, WatchResponse};
+
+use super::{MIB, WATCH, connect, metric, put_all, watch_prefix};
+
+const LIMIT_BYTES: u64 = 96 * MIB;
+
+/// Below the usual limit of 1,024 open files.
+const CLIENTS: usize = 400;
+
+const SOCKETS: &str = "kvorum_memory_pool_bytes{pool=\"sockets\"}";
+
+fn start() -> Option<TestCluster> {
+    let limit = format!("--kvorum-memory-limit={LIMIT_BYTES}");
+    TestCluster::start(&[Kvorum], &["--unsafe-no-fsync", "--enable-v2", &limit])
+}
+
+/// The output that the kernel holds for the clients of a port, also in sockets that the member has closed.
+fn socket_bytes(port: u16) -> u64 {
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let local = format!(":{port:04X}");
+    let queues = table.lines().filter_map(|line| {
+        let fields = Vec::from_iter(line.split_whitespace());
+        let (output, _) = fields[4].split_once(':')?;
+        fields[1]
+            .ends_with(&local)
+            .then(|| u64::from_str_radix(output, 16).unwrap())
+    });
+    queues.sum()
+}
+
+/// Adds up what cgroup v2 charges, which this machine may not have.
+#[track_caller]
+fn assert_within_limit(cluster: &TestCluster) {
+    let (own, sockets) = (
+        anonymous_bytes(cluster.pid(0)),
+        socket_bytes(cluster.client_port(0)),
+    );
+    assert!(
+        own > 0 && own + sockets <= LIMIT_BYTES,
+        "{own} bytes, and {sockets} in sockets"
+    );
+}
+
+#[test]
+fn sockets_of_stalled_watchers_count_and_are_freed() {
+    let Some(cluster) = start() else { return };
+    block_on(async {
+        let (writer, mut stalled) = (connect(&cluster, 0).await, Vec::new());
+        for _ in 0..CLIENTS {
+            let slow = RawGrpcConnection::open_and_stall_after(cluster.client_port(0), 4096);
+            let request = watch_prefix("w", 0, false);
+            let mut watch = slow
+                .await
+                .unwrap()
+                .open_stream(WATCH, &request)
+                .await
+                .unwrap();
+            watch.next::<WatchResponse>().await.unwrap();
+            stalled.push(watch);
+        }
+        for _ in 0..10 {
+            writer.put_value_of_size("w", 100_000).await.unwrap();
+            assert_within_limit(&cluster);
+        }
+        cluster.poll_until("the sockets to count", || {
+            assert_within_limit(&cluster);
+            (metric(&cluster, 0, SOCKETS) > (4 * MIB) as f64).then_some(())
+        });
+        let full_bytes = socket_bytes(cluster.client_port(0));
+        cluster.poll_until("stalled clients to lose their sockets", || {
+            assert_within_limit(&cluster);
+            let ended = metric(&cluster, 0, "kvorum_overload_stalled_calls_total");
+            (ended > 0.0 && socket_bytes(cluster.client_port(0)) < full_bytes).then_some(())
+        });
+    });
+}
+
+/// Each of these lists is small enough to be encoded at once.
+#[test]
+fn unread_light_lists_stay_within_the_limit() {
+    let Some(cluster) = start() else { return };
+    block_on(async {
+        let keys = (0..80).map(|it| format!("/{it}"));
+        put_all(&connect(&cluster, 0).await, keys, 10_000, 0)
+            .await
+            .unwrap();
+        let list = RangeRequest {
+            key: "/".into(),
+            range_end: "0".into(),
+            ..RangeRequest::default()
+        };
+        let mut stalled = Vec::new();
+        for _ in 0..CLIENTS {
+            let slow = RawGrpcConnection::open_and_stall_after(cluster.client_port(0), 4096);
+            let slow = slow.await.unwrap();
+            stalled.push(
+                slow.open_stream("etcdserverpb.KV/Range", &list)
+                    .await
+                    .unwrap(),
+            );
+            // Its reply shows that the member has seen the list, and that small requests pass.
+            connect(&cluster, 0)
+                .await
+                .put_value_of_size("small", 1)
+                .await
+                .unwrap();
+        }
+        assert_within_limit(&cluster);
+    });
+}
+
+#[test]
+fn unread_http_replies_stay_within_the_limit() {
+    let post = |body: &str| {
+        format!(
+            "POST /v3/kv/range HTTP/1.1\r\nHost: m\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        )
+    };
+    for request in [
+        post(r#"{"key":"dw=="}"#),
+        post(r#"{"key":"dw==","range_end":"eA=="}"#),
+        "GET /v2/keys/w HTTP/1.1\r\nHost: m\r\n\r\n".to_owned(),
+        "GET /v2/keys/w HTTP/1.0\r\n\r\n".to_owned(),
+    ] {
+        let Some(cluster) = start() else { return };
+        let port = cluster.client_port(0);
+        block_on(async {
+            connect(&cluster, 0)
+                .await
+                .put_value_of_size("w", 1_200_000)
+                .await
+                .unwrap()
+        });
+        let form = format!("value={}", "v".repeat(600_000));
+        let put = format!(
+            "PUT /v2/keys/w HTTP/1.0\r\nContent-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
+            form.len()
+        );
+        assert!(http::send_raw_http(port, put.as_bytes()).unwrap().len() > form.len());
+        let stalled = Vec::from_iter((0..CLIENTS).map(|_| {
+            let mut socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+            socket.write_all(request.as_bytes()).unwrap();
+            // A request that waits for memory gets no response.
+            socket
+                .set_read_timeout(Some(Duration::from_millis(5)))
+                .unwrap();
+            let _ = socket.read(&mut [0]);
+            socket
+        }));
+        cluster.put("small", "write");
+        assert_within_limit(&cluster);
+        drop(stalled);
+        let closing = request.replacen("\r\n", "\r\nConnection: close\r\n", 1);
+        cluster.poll_until("a whole reply", || {
+            let reply = http::send_raw_http(port, closing.as_bytes()).ok()?;
+            (reply.len() > 600_000).then_some(())
+        });
+    }
+}
