@@ -169,18 +169,20 @@ impl Overview {
         are_ok && self.problems.is_empty() && !self.cluster.is_held_for_memory()
     }
 
+    /// Whether all is well, as far as this tool reaches the members. `doctor` then has nothing to add.
+    #[must_use]
+    pub fn is_healthy_where_seen(&self) -> bool {
+        let are_ok =
+            (self.members.iter()).all(|it| matches!(it.health, Health::Ok | Health::Unseen));
+        are_ok && self.problems.is_empty() && !self.cluster.is_held_for_memory()
+    }
+
     /// Whether there is a quorum if one also counts the voters that may follow the leader, but cannot be relied on.
     #[must_use]
     pub fn may_have_quorum(&self) -> bool {
-        let is_unseen =
-            |id| (self.members.iter()).any(|it| it.id == id && it.health == Health::Unseen);
         let voters = self.members.iter().filter(|it| it.is_voter());
-        let following = voters.filter(|voter| match voter.health {
-            // A leader that accepts no more clients still leads.
-            Health::NoLeader => own_answers(&self.cluster)
-                .any(|it| it.member == voter.id && it.leader.is_some_and(is_unseen)),
-            health => matches!(health, Health::Ok | Health::CutOff | Health::Unseen),
-        });
+        let following =
+            voters.filter(|it| matches!(it.health, Health::Ok | Health::CutOff | Health::Unseen));
         following.count() >= self.quorum && !self.cluster.is_held_for_memory()
     }
 
@@ -222,6 +224,9 @@ impl Overview {
         };
         let has_unknown_link = is_leader && left.iter().filter(is_silent).count() > 1;
         match left.len() {
+            left if left >= self.quorum && self.leader_applied.is_none() => Err(
+                "the leader gives this tool no answer, so nothing shows that the others have caught up".to_owned(),
+            ),
             left if left >= self.quorum && has_unknown_link => Err(
                 "the other voters do not tell whether they reach each other; move the leadership to one of them first".to_owned(),
             ),
@@ -242,6 +247,15 @@ fn own_answers(cluster: &ClusterFacts) -> impl Iterator<Item = &EndpointFacts> {
     cluster.endpoints.iter().filter(|it| !it.is_proxy)
 }
 
+/// Whether the members name this leader and reach it, while this tool does not, as behind one forwarded port.
+fn is_unseen_leader(cluster: &ClusterFacts, id: HexMemberId) -> bool {
+    let newest = own_answers(cluster).max_by_key(|it| (it.term, it.leader == Some(id)));
+    newest.is_some_and(|it| it.leader == Some(id))
+        && own_answers(cluster).all(|it| it.member != id)
+        && (cluster.member(id))
+            .is_some_and(|it| judge_answer(cluster, it, (None, None), None) == Health::Unseen)
+}
+
 /// What a member's answer shows at this moment, where the checks wait for the trouble to last.
 fn judge_answer(
     cluster: &ClusterFacts,
@@ -260,7 +274,12 @@ fn judge_answer(
     };
     // The metrics of a learner say that it has a leader, but not which.
     let has_unnamed_leader = member.is_learner && answer.term == 0 && member.has_leader();
-    let follows = leader.is_some_and(|it| answer.leader == Some(it.member) || has_unnamed_leader);
+    let follows = match leader {
+        Some(leader) => answer.leader == Some(leader.member) || has_unnamed_leader,
+        None => answer
+            .leader
+            .is_some_and(|id| is_unseen_leader(cluster, id)),
+    };
     let end = leader.and_then(|it| it.applied);
     match answer.applied {
         _ if member.has_leader() && !answer.is_serving => Health::Starting,
@@ -413,6 +432,20 @@ mod tests {
     }
 
     #[test]
+    fn follower_behind_the_only_endpoint_has_its_leader() {
+        let mut cluster = healthy();
+        cluster.endpoints.retain(|it| it.member == id(2));
+        let overview = Overview::new(&cluster, None);
+        assert_eq!(overview.members[1].health, Health::Ok);
+        assert!(overview.is_healthy_where_seen() && !overview.is_healthy());
+
+        cluster.own.disconnected.insert(id(1), 1.0);
+        let overview = Overview::new(&cluster, None);
+        assert_eq!(overview.members[1].health, Health::NoLeader);
+        assert!(!overview.is_healthy_where_seen());
+    }
+
+    #[test]
     fn unreachable_leader_is_still_shown_as_leader() {
         let mut cluster = healthy();
         cluster.endpoints.remove(0);
@@ -467,12 +500,8 @@ mod tests {
                 Health::Unseen,
                 only_itself,
             ),
-            // The followers have not noticed yet that the leader is gone.
-            (
-                |it| drop(it.endpoints.remove(0)),
-                Health::NoLeader,
-                [false; 4],
-            ),
+            // The leader is out of this tool's reach, or the followers have not noticed yet that it is gone.
+            (|it| drop(it.endpoints.remove(0)), Health::Ok, [false; 4]),
             (|it| it.lacks_member_list = true, Health::Ok, [false; 4]),
         ];
         for (number, (change, health, may_stop)) in cases.into_iter().enumerate() {

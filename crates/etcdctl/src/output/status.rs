@@ -66,6 +66,9 @@ pub(crate) fn print_status(
             obstacle: Some(reason),
         }) => wrap("", &format!("Do not stop {name}: {reason}.")),
         None if overview.is_healthy() => String::new(),
+        None if overview.is_healthy_where_seen() => {
+            "To see all members, put an address of each into --endpoints.\n".to_owned()
+        }
         None => "For the causes and remedies, run `etcdctl doctor`.\n".to_owned(),
     };
     print_text(&text);

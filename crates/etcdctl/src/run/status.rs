@@ -19,6 +19,9 @@ const NOT_WELL: u8 = 1;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// A restart takes less, so scripts normally print only the result.
 const QUIET_WAIT: Duration = Duration::from_secs(10);
+/// A look that is under way at the end of `--timeout` gets this much longer for each of its three steps, so that one silent
+/// member does not cost the answers of the others.
+const LAST_STEP_TIME: Duration = Duration::from_secs(1);
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run_status(line: ParsedArgs) -> Result<(), CommandError> {
@@ -47,9 +50,16 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
         return Err(CommandError::error("--timeout needs --wait"));
     }
     let (started, mut goal, mut reported) = (Instant::now(), None, String::new());
+    let end = started
+        .checked_add(timeout)
+        .filter(|_| waits && !timeout.is_zero());
     loop {
-        let may_wait = waits && (timeout.is_zero() || started.elapsed() < timeout);
-        let reason = match look(&settings, goal, name.is_some()).await? {
+        let seen = look(&settings, goal, name.is_some(), end).await?;
+        // The next look would begin this long after the end.
+        let overrun =
+            end.and_then(|end| (Instant::now() + LOOK_INTERVAL).checked_duration_since(end));
+        let may_wait = waits && overrun.is_none_or(|it| it < LOOK_INTERVAL);
+        let reason = match seen {
             Err(nobody) if !may_wait => return Err(nobody),
             Err(_) => {
                 goal = None;
@@ -63,7 +73,9 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
                 let is_well = verdict
                     .as_ref()
                     .map_or(overview.is_healthy(), |it| it.obstacle.is_none());
-                let needs_goal = goal.is_none() && overview.needs_second_look();
+                let needs_goal = goal.is_none()
+                    && overview.needs_second_look()
+                    && overrun.is_none_or(|it| it < LAST_STEP_TIME);
                 if !needs_goal && (is_well || !may_wait) {
                     print_status(&overview, &skipped, verdict.as_ref(), is_json);
                     return Ok(is_well);
@@ -85,12 +97,14 @@ async fn look(
     settings: &GlobalSettings,
     goal: Option<u64>,
     needs_proof: bool,
+    end: Option<Instant>,
 ) -> Result<Result<(Overview, Vec<SkippedChecks>), CommandError>, CommandError> {
-    let given = probe::probe_given_endpoints(settings, "doctor").await?;
+    let deadline = || end.map(|end| end.max(Instant::now()) + LAST_STEP_TIME);
+    let given = probe::probe_given_endpoints(settings, "doctor", deadline()).await?;
     if let Err(nobody) = probe::require_answer(&given) {
         return Ok(Err(nobody));
     }
-    let probes = probe::probe_other_members(settings, given, "doctor").await?;
+    let probes = probe::probe_other_members(settings, given, "doctor", deadline()).await?;
     match require_own_answers(&probes) {
         // A member can name a leader before logins work again, or just after this probe's has failed.
         Err(refusal) if probes.iter().any(|it| it.lacks_login) => return Ok(Err(refusal)),
@@ -102,6 +116,7 @@ async fn look(
             tokio::spawn(reaches_quorum(
                 settings.for_endpoint(&it.endpoint),
                 it.leader.is_some(),
+                deadline(),
             ))
         };
         let answers = Vec::from_iter(cluster.endpoints.iter().map(ask));
@@ -137,11 +152,16 @@ fn require_own_answers(probes: &[Probe]) -> Result<(), CommandError> {
 }
 
 /// A member that has just been cut off still names its leader, but cannot finish a linearizable read.
-async fn reaches_quorum(settings: GlobalSettings, has_leader: bool) -> bool {
+async fn reaches_quorum(
+    settings: GlobalSettings,
+    has_leader: bool,
+    deadline: Option<Instant>,
+) -> bool {
     let Some(client) = settings.new_client().ok().filter(|_| has_leader) else {
         return false;
     };
-    proves_quorum(async { settings.log_in(&client).await?.member_list(true).await }).await
+    let read = async { settings.log_in(&client).await?.member_list(true).await };
+    proves_quorum(probe::ask_until(deadline, read)).await
 }
 
 /// Whether a linearizable `read` ends in time, and not for lack of a quorum.

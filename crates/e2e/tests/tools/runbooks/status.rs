@@ -74,6 +74,46 @@ fn status_says_which_member_may_stop(subject: ServerUnderTest) {
     wait_for_line(&waiting, "The cluster can lose 1 voter.");
 }
 
+/// Guards against checking the limit only between looks, each of which waits for the frozen member.
+#[test]
+fn status_keeps_its_timeout_beside_a_frozen_member() {
+    let Some(cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    cluster.move_leader_to(0);
+    cluster.signal(2, Signal::STOP);
+    // Without the limit of `--timeout`, one look would outlast the test.
+    let patient = "--dial-timeout=1h --command-timeout=1h";
+    for endpoints in [cluster.endpoint(0), cluster.endpoints().join(",")] {
+        let words = format!("status --wait --timeout 2s --can-stop n1 {patient}");
+        let refused = run(&mut etcdctl(&endpoints, &words));
+        assert!(
+            refused.code == Some(1) && refused.stdout.contains("Do not stop n1"),
+            "{refused:?}"
+        );
+    }
+}
+
+on_each_server!(status_through_one_forwarded_port_blames_no_member);
+
+fn status_through_one_forwarded_port_blames_no_member(subject: ServerUnderTest) {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[subject; 3], &[]) else {
+        return;
+    };
+    for index in 0..3 {
+        let internal = format!("--advertise-client-urls=http://127.0.0.1:{}", free_port());
+        cluster.add_flags(index, &[&internal]);
+    }
+    cluster.launch_all();
+    cluster.move_leader_to(0);
+    let table = cluster.poll_until("the follower to be ok", || {
+        let table = run(&mut etcdctl(&cluster.endpoint(1), "status")).stdout;
+        let is_ok = |row: &str| row.split_whitespace().take(3).eq(["n1", "follower", "ok"]);
+        (table.lines().any(is_ok) && !table.contains("doctor")).then_some(table)
+    });
+    assert!(table.contains("into --endpoints"), "{table}");
+}
+
 fn enable_users(endpoint: &str) {
     for setup in ["user add root:secret", "auth enable"] {
         succeed(&mut etcdctl(endpoint, setup));

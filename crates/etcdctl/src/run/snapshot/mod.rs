@@ -86,7 +86,7 @@ pub(crate) async fn save(mut line: ParsedArgs) -> Result<(), CommandError> {
 
 /// Works without a quorum, and on a member that serves nothing but snapshots.
 async fn most_recent_endpoint(settings: &GlobalSettings) -> Result<String, CommandError> {
-    let mut probes = probe::probe_given_endpoints(settings, "doctor").await?;
+    let mut probes = probe::probe_given_endpoints(settings, "doctor", None).await?;
     probe::require_answer(&probes)?;
     probes.sort_by_key(|it| {
         let revision = it.metrics.value("etcd_debugging_mvcc_current_revision");

@@ -44,18 +44,20 @@ pub(crate) async fn probe_cluster(
     settings: &GlobalSettings,
     report: &'static str,
 ) -> Result<Vec<Probe>, CommandError> {
-    let given = probe_given_endpoints(settings, report).await?;
+    let given = probe_given_endpoints(settings, report, None).await?;
     require_answer(&given)?;
-    probe_other_members(settings, given, report).await
+    probe_other_members(settings, given, report, None).await
 }
 
+/// Questions that are open at the `deadline` count as unanswered.
 pub(crate) async fn probe_given_endpoints(
     settings: &GlobalSettings,
     report: &'static str,
+    deadline: Option<Instant>,
 ) -> Result<Vec<Probe>, CommandError> {
     // Rejects an empty list and invalid endpoints.
     settings.new_client()?;
-    let results = probe_all(settings, settings.endpoints(), report).await;
+    let results = probe_all(settings, settings.endpoints(), report, deadline).await;
     let probes: Result<Vec<_>, _> = results.into_iter().collect();
     probes.map_err(from_client_error)
 }
@@ -77,6 +79,7 @@ pub(crate) async fn probe_other_members(
     settings: &GlobalSettings,
     mut probes: Vec<Probe>,
     report: &'static str,
+    deadline: Option<Instant>,
 ) -> Result<Vec<Probe>, CommandError> {
     check_same_cluster(&probes)?;
     let listed = member_list(&probes);
@@ -91,7 +94,7 @@ pub(crate) async fn probe_other_members(
             .cloned(),
     );
     let ids = Vec::from_iter(listed.iter().map(|it| hex_id(it.id)));
-    let others = probe_all(settings, &urls, report).await;
+    let others = probe_all(settings, &urls, report, deadline).await;
     for probe in others.into_iter().flatten() {
         // An advertised `localhost` may lead to another cluster.
         if probe.id().is_none_or(|id| ids.contains(&id)) {
@@ -141,9 +144,15 @@ async fn probe_all(
     settings: &GlobalSettings,
     endpoints: &[String],
     report: &'static str,
+    deadline: Option<Instant>,
 ) -> Vec<Result<Probe, Error>> {
-    let start =
-        |endpoint: &String| tokio::spawn(probe_endpoint(settings.for_endpoint(endpoint), report));
+    let start = |endpoint: &String| {
+        tokio::spawn(probe_endpoint(
+            settings.for_endpoint(endpoint),
+            report,
+            deadline,
+        ))
+    };
     let mut results = Vec::new();
     for task in Vec::from_iter(endpoints.iter().map(start)) {
         results.push(task.await.expect("a probe neither panics nor is aborted"));
@@ -151,33 +160,63 @@ async fn probe_all(
     results
 }
 
+/// Gives up on `question` at the `deadline`.
+pub(crate) async fn ask_until<T>(
+    deadline: Option<Instant>,
+    question: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let Some(deadline) = deadline else {
+        return question.await;
+    };
+    let unanswered = Error::DeadlineExceeded {
+        method: "",
+        endpoints: String::new(),
+        reason: None,
+    };
+    (tokio::time::timeout_at(deadline.into(), question).await).unwrap_or(Err(unanswered))
+}
+
 /// Fails only if the endpoint is invalid or the password is wrong.
-async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Result<Probe, Error> {
+async fn probe_endpoint(
+    settings: GlobalSettings,
+    report: &'static str,
+    deadline: Option<Instant>,
+) -> Result<Probe, Error> {
     let config = settings.config();
-    let read_metrics = || async { fetch_page(config, "/metrics").await.unwrap_or_default() };
-    let (started, mut metrics) = (Instant::now(), MetricsPage(read_metrics().await));
+    let read_page = |path| ask_until(deadline, fetch_page(config, path));
+    let read_metrics = async || MetricsPage(read_page("/metrics").await.unwrap_or_default());
+    let (started, mut metrics) = (Instant::now(), read_metrics().await);
     let has_leader = metrics.value("etcd_server_has_leader");
-    let (client, lacks_login) = log_in_if_possible(&settings, has_leader != Some(0.0)).await?;
+    let (client, lacks_login) =
+        log_in_if_possible(&settings, has_leader != Some(0.0), deadline).await?;
     let (proxy_metrics, versions, status, members, report) = tokio::join!(
-        fetch_page(config, "/proxy/metrics"),
-        fetch_page(config, "/version"),
-        client.unless_unreachable(client.status()),
-        client.unless_unreachable(client.member_list(false)),
-        fetch_report(&client, report, Bytes::new())
+        read_page("/proxy/metrics"),
+        read_page("/version"),
+        ask_until(deadline, client.unless_unreachable(client.status())),
+        ask_until(
+            deadline,
+            client.unless_unreachable(client.member_list(false))
+        ),
+        ask_until(deadline, fetch_report(&client, report, Bytes::new()))
     );
     let is_answered = |error: &Error| error_code(error) != Code::Unavailable;
     let is_serving = status.as_ref().err().is_none_or(is_answered);
     let status = status.ok();
     // While the calls waited, the member may have started, caught up further, or noticed a lost quorum.
-    if has_leader.map_or(is_serving, |_| started.elapsed() > METRICS_AGE_MAX) {
-        metrics = MetricsPage(read_metrics().await);
+    if has_leader.map_or(is_serving, |_| started.elapsed() > METRICS_AGE_MAX)
+        && deadline.is_none_or(|it| Instant::now() < it)
+    {
+        metrics = read_metrics().await;
     }
     let mut members = members.map(|it| it.members).unwrap_or_default();
     let is_proxy = proxy_metrics.is_ok() || members.iter().any(|it| it.id == 0);
     members.retain(|it| it.id != 0);
     // This call needs a quorum, and a report has the answer anyway.
     let has_users = match report.is_err() && status.as_ref().is_some_and(|it| it.leader != 0) {
-        true => client.auth_status().await.ok().map(|it| it.enabled),
+        true => ask_until(deadline, client.auth_status())
+            .await
+            .ok()
+            .map(|it| it.enabled),
         false => None,
     };
     Ok(Probe {
@@ -201,12 +240,18 @@ async fn probe_endpoint(settings: GlobalSettings, report: &'static str) -> Resul
 async fn log_in_if_possible(
     settings: &GlobalSettings,
     may_have_leader: bool,
+    deadline: Option<Instant>,
 ) -> Result<(Client, bool), Error> {
     let config = settings.config();
     let has_password = matches!(config.credentials, Some(Credentials::Password { .. }));
     if may_have_leader || !has_password {
         let client = Client::new(config)?;
-        match client.unless_unreachable(settings.log_in(&client)).await {
+        match ask_until(
+            deadline,
+            client.unless_unreachable(settings.log_in(&client)),
+        )
+        .await
+        {
             Err(error) if error_code(&error) != Code::InvalidArgument => {}
             result => return Ok((result?, false)),
         }
