@@ -146,6 +146,7 @@ pub(super) const STAGES: &[Stage] = &[
     full_tier_tests("twin-hosts", "test(=faults::twin::full_tier::hosts)"),
     full_tier_tests("twin-network", "test(=faults::twin::full_tier::network)"),
     full_tier_tests("twin-clients", "test(=faults::twin::full_tier::clients)"),
+    full_tier_tests("twin-pairs", "test(=faults::twin::full_tier::pairs)"),
     full_tier_tests("twin-trial", "test(/^faults::twin::trial::/)"),
     Stage {
         name: "newest-etcd",

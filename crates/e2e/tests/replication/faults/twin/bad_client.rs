@@ -1,11 +1,17 @@
-//! One client that misbehaves towards some members. Its own errors are not judged, only what the others suffer.
+//! One client that misbehaves towards some members. Its own errors are not judged, only what the others suffer. The exception
+//! is the client behind a slow link, which does nothing wrong and must keep its lease.
 
 use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, frame};
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
-use kvorum_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use kvorum_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
+};
 use prost::Message as _;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -20,6 +26,8 @@ const PACE: Duration = Duration::from_millis(100);
 /// Just below the default limit of a request.
 const UPLOAD_BYTES: usize = 1_400_000;
 const GREEDY_VALUE_BYTES: usize = 64 << 10;
+/// Long enough for an election, and short enough to end well within a fault.
+const LEASE_TTL_SECONDS: i64 = 6;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Habit {
@@ -29,6 +37,8 @@ pub(super) enum Habit {
     Greedy { connections: usize },
     /// Opens connections with this many watchers on each, ten a second, and closes none.
     Leaky { watchers: usize },
+    /// Lists the whole stock over a link of this speed, and renews a lease on the same connection every second.
+    Distant { bytes_per_second: u32 },
     /// Holds this many connections, and does nothing with them.
     Idle { connections: usize },
 }
@@ -39,7 +49,12 @@ pub(super) struct BadClient {
 }
 
 impl BadClient {
-    pub(super) fn start(habit: Habit, members: &[ClientPort]) -> Self {
+    /// Adds the leases that it loses to `lost_leases`.
+    pub(super) fn start(
+        habit: Habit,
+        members: &[ClientPort],
+        lost_leases: &Arc<AtomicU64>,
+    ) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -47,16 +62,17 @@ impl BadClient {
         let runtime = runtime.expect("failed to build runtime");
         let copies = match habit {
             Habit::Greedy { connections } | Habit::Idle { connections } => connections,
-            Habit::Slow { .. } | Habit::Leaky { .. } => 1,
+            Habit::Slow { .. } | Habit::Leaky { .. } | Habit::Distant { .. } => 1,
         };
         for member in members
             .iter()
             .flat_map(|it| std::iter::repeat_n(it.clone(), copies))
         {
+            let lost_leases = Arc::clone(lost_leases);
             runtime.spawn(async move {
                 // It starts over after any error, such as that of a member that has not started yet.
                 loop {
-                    let _ = misbehave(habit, &member).await;
+                    let _ = misbehave(habit, &member, &lost_leases).await;
                     // A refused connection must not become a busy loop.
                     sleep(5 * PACE).await;
                 }
@@ -66,7 +82,11 @@ impl BadClient {
     }
 }
 
-async fn misbehave(habit: Habit, member: &ClientPort) -> Result<(), RawGrpcError> {
+async fn misbehave(
+    habit: Habit,
+    member: &ClientPort,
+    lost_leases: &AtomicU64,
+) -> Result<(), RawGrpcError> {
     let connection = member.connect().await?;
     match habit {
         Habit::Slow { bytes_per_second } => {
@@ -90,7 +110,72 @@ async fn misbehave(habit: Habit, member: &ClientPort) -> Result<(), RawGrpcError
                 leaks.spawn(hold_watchers(connection, leaks.len(), watchers));
             }
         }
+        Habit::Distant { bytes_per_second } => {
+            download_until_lease_is_lost(&connection, member, bytes_per_second).await?;
+            lost_leases.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        }
         Habit::Idle { .. } => pending().await,
+    }
+}
+
+/// `observer` is a fast connection, which grants the lease and checks that it lives.
+async fn download_until_lease_is_lost(
+    observer: &RawGrpcConnection,
+    member: &ClientPort,
+    bytes_per_second: u32,
+) -> Result<(), RawGrpcError> {
+    let distant = RawGrpcConnection::open_with_download_rate(
+        member.address,
+        member.tls.as_ref(),
+        bytes_per_second,
+    )
+    .await?;
+    let grant = LeaseGrantRequest {
+        ttl: LEASE_TTL_SECONDS,
+        id: 0,
+    };
+    let LeaseGrantResponse { id, .. } = observer
+        .call("etcdserverpb.Lease/LeaseGrant", &grant)
+        .await?;
+    let mut renewals = distant
+        .start_call("etcdserverpb.Lease/LeaseKeepAlive", &[])
+        .await?;
+    let renew = async {
+        loop {
+            renewals.send(&LeaseKeepAliveRequest { id })?;
+            // A client library would renew a stream that has failed, so the run starts over then.
+            let replies = async {
+                while renewals.next_bytes().await?.is_some() {}
+                Err(RawGrpcError::Transport("the stream has ended".to_owned()))
+            };
+            tokio::time::timeout(10 * PACE, replies)
+                .await
+                .unwrap_or(Ok(()))?;
+        }
+    };
+    let list = range_of_prefix(STOCK_PREFIX).encode_to_vec();
+    let download = async {
+        loop {
+            distant.call_bytes("etcdserverpb.KV/Range", &list).await?;
+        }
+    };
+    let observe = async {
+        let question = LeaseTimeToLiveRequest { id, keys: false };
+        loop {
+            sleep(5 * PACE).await;
+            let answer: LeaseTimeToLiveResponse = observer
+                .call("etcdserverpb.Lease/LeaseTimeToLive", &question)
+                .await?;
+            if answer.ttl < 0 {
+                return Ok(());
+            }
+        }
+    };
+    tokio::select! {
+        ended = renew => ended,
+        ended = download => ended,
+        ended = observe => ended,
     }
 }
 

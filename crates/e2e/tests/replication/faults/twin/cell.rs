@@ -46,6 +46,8 @@ axis! {
         LeakyClient = "leaky-client",
         /// The IPv4 packets from the victim to all peers, on hosts that also have IPv6.
         Ipv4 = "ipv4",
+        /// The link to one client, which reads large replies.
+        SlowDownload = "slow-download",
     }
 }
 
@@ -99,7 +101,7 @@ impl What {
     pub(super) fn is_bad_client(self) -> bool {
         matches!(
             self,
-            Self::SlowClient | Self::GreedyClient | Self::LeakyClient
+            Self::SlowClient | Self::GreedyClient | Self::LeakyClient | Self::SlowDownload
         )
     }
 
@@ -110,9 +112,11 @@ impl What {
             Self::Inbound | Self::Outbound | Self::OneLink | Self::Ipv4 | Self::NameServer => {
                 Group::Network
             }
-            Self::ClientLink | Self::SlowClient | Self::GreedyClient | Self::LeakyClient => {
-                Group::Clients
-            }
+            Self::ClientLink
+            | Self::SlowClient
+            | Self::GreedyClient
+            | Self::LeakyClient
+            | Self::SlowDownload => Group::Clients,
         }
     }
 }
@@ -123,9 +127,30 @@ pub(super) struct Cell {
     pub(super) how: How,
     pub(super) victims: Victims,
     pub(super) when: When,
+    /// A fault that begins while the first one lasts; see [`super::pairs`].
+    pub(super) second: Option<(What, How, Victims)>,
 }
 
 impl Cell {
+    /// Each of its faults as a cell of its own.
+    pub(super) fn faults(self) -> impl Iterator<Item = Self> {
+        let first = Self {
+            second: None,
+            ..self
+        };
+        let second = self.second.map(|(what, how, victims)| Self {
+            what,
+            how,
+            victims,
+            ..first
+        });
+        std::iter::once(first).chain(second)
+    }
+
+    pub(super) fn has_fault(self, what: What) -> bool {
+        self.faults().any(|it| it.what == what)
+    }
+
     pub(super) fn values(self) -> [&'static str; 4] {
         [
             self.what.name(),
@@ -135,18 +160,20 @@ impl Cell {
         ]
     }
 
-    /// A pattern is values joined by `/`, in any order. A cell must have all of them.
+    /// A pattern is values joined by `/`, in any order. One fault of the cell must have all of them. `+` joins patterns
+    /// that must all match.
     pub(super) fn matches(self, pattern: &str) -> bool {
-        pattern
-            .split('/')
-            .all(|word| word == EVERY || self.values().contains(&word))
+        let has_all = |fault: Self, words: &str| {
+            (words.split('/')).all(|word| word == EVERY || fault.values().contains(&word))
+        };
+        (pattern.split('+')).all(|words| self.faults().any(|fault| has_all(fault, words)))
     }
 
     pub(super) fn is_victim_leading(self) -> bool {
         matches!(self.victims, Victims::Leader | Victims::Majority)
     }
 
-    fn is_meaningful(self) -> bool {
+    pub(super) fn is_meaningful(self) -> bool {
         // Clients are not given a learner's address.
         let lacks_clients = self.what.group() == Group::Clients && self.victims == Victims::Learner;
         // A process that is gone neither starts nor catches up.
@@ -189,7 +216,8 @@ impl Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.values().join("/"))
+        let faults = Vec::from_iter(self.faults().map(|it| it.values().join("/")));
+        formatter.write_str(&faults.join("+"))
     }
 }
 
@@ -203,6 +231,7 @@ fn meaningful_cells() -> Vec<Cell> {
                     how,
                     victims,
                     when,
+                    second: None,
                 }));
             }
         }
@@ -277,7 +306,7 @@ mod tests {
         );
         assert!(pairs(&voters).contains(&("clock", "gone")));
         let required = cells.iter().filter(|it| it.is_required()).count();
-        assert_eq!(required, 41);
+        assert_eq!(required, 43);
         assert!(
             cells.len() - required <= What::ALL.len() * When::ALL.len(),
             "{}",

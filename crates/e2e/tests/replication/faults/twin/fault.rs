@@ -15,63 +15,67 @@
 //! | `slow-client` | stalls in an upload | uploads 64 KiB/s |
 //! | `greedy-client` | on 16 connections | on 4 |
 //! | `leaky-client` | 8,000 watchers a second | 1,000 |
+//! | `slow-download` | one client receives 8 kB/s of a list of 2 MiB | 120 kB/s |
 
 use kvorum_e2e::hosts::TEST_PROCESS;
 use kvorum_e2e::hung_disk::HungDisk;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use super::bad_client::{BadClient, Habit};
-use super::cell::{How, What};
+use super::cell::{Cell, How, What};
 use super::site::{DISK_BYTES, LEADER, OTHER_FOLLOWER, Site, TIGHT_MEMORY_BYTES};
 use crate::faults::fake_clock;
 
 const TIGHT_KILOBITS_PER_SECOND: u32 = 2000;
 
-impl Site {
-    fn by_severity<T>(&self, gone: T, tight: T) -> T {
-        if self.cell.how == How::Tight {
-            tight
-        } else {
-            gone
-        }
+impl Cell {
+    fn by_severity<T>(self, gone: T, tight: T) -> T {
+        if self.how == How::Tight { tight } else { gone }
     }
+}
 
-    pub(super) fn begin_fault(&mut self) {
-        self.note("the fault begins");
-        for &host in self.cell.victim_hosts() {
-            self.harm_host(host);
+// Each `fault` is one of the cell's [`Cell::faults`].
+impl Site {
+    pub(super) fn begin_fault(&mut self, fault: Cell) {
+        self.note(&format!("the fault {fault} begins"));
+        for &host in fault.victim_hosts() {
+            self.harm_host(fault, host);
         }
-        let habit = match self.cell.what {
+        let habit = match fault.what {
             What::SlowClient => Habit::Slow {
-                bytes_per_second: self.by_severity(0, 64 << 10),
+                bytes_per_second: fault.by_severity(0, 64 << 10),
             },
             What::GreedyClient => Habit::Greedy {
-                connections: self.by_severity(16, 4),
+                connections: fault.by_severity(16, 4),
             },
             What::LeakyClient => Habit::Leaky {
-                watchers: self.by_severity(800, 100),
+                watchers: fault.by_severity(800, 100),
             },
-            What::OpenFiles if self.cell.how == How::Tight => Habit::Idle { connections: 240 },
+            What::SlowDownload => Habit::Distant {
+                bytes_per_second: fault.by_severity(8_000, 120_000),
+            },
+            What::OpenFiles if fault.how == How::Tight => Habit::Idle { connections: 240 },
             _ => return,
         };
         let victims = Vec::from_iter(
-            self.cell
+            fault
                 .victim_hosts()
                 .iter()
                 .map(|&host| self.client_port(host)),
         );
-        self.bad_client = Some(BadClient::start(habit, &victims));
+        let client = BadClient::start(habit, &victims, &self.lost_distant_leases);
+        self.bad_clients.push((fault.what, client));
     }
 
-    fn harm_host(&mut self, host: usize) {
-        let is_tight = self.cell.how == How::Tight;
+    fn harm_host(&mut self, fault: Cell, host: usize) {
+        let is_tight = fault.how == How::Tight;
         let (disk, data) = (&self.disks[host], self.cluster.data_directory(host));
         let data = data.display();
         let peers = self.cell.member_hosts().filter(|&peer| peer != host);
-        match self.cell.what {
+        match fault.what {
             What::DiskSpace if is_tight => disk.add_ballast(disk.free_bytes() - DISK_BYTES / 20),
             What::DiskSpace => disk.fill(),
-            What::Inodes => disk.use_up_inodes(self.by_severity(0, 32)),
+            What::Inodes => disk.use_up_inodes(fault.by_severity(0, 32)),
             What::Directory if is_tight => {
                 disk.change_mounts(&format!("mount --bind -o ro {data} {data}"));
             }
@@ -79,30 +83,32 @@ impl Site {
                 "mkdir -p {data}.volume; mount --bind {data} {data}.volume; umount --lazy {data}"
             )),
             What::Process if !is_tight => self.kill_member(host),
-            What::Memory => self.limit_memory(host, self.by_severity(8 << 20, TIGHT_MEMORY_BYTES)),
-            What::OpenFiles => self.limit_open_files(host, Some(self.by_severity(8, 256))),
+            What::Memory => self.limit_memory(host, fault.by_severity(8 << 20, TIGHT_MEMORY_BYTES)),
+            What::OpenFiles => self.limit_open_files(fault, host, Some(fault.by_severity(8, 256))),
             What::Clock => {
-                fake_clock::set_offset(&self.cluster, host, self.by_severity("+400d", "-10"));
+                fake_clock::set_offset(&self.cluster, host, fault.by_severity("+400d", "-10"));
             }
-            What::Inbound => peers.for_each(|peer| self.harm_link(peer, host)),
-            What::Outbound | What::Ipv4 => peers.for_each(|peer| self.harm_link(host, peer)),
-            What::OneLink if self.cell.is_victim_leading() => self.harm_link(host, OTHER_FOLLOWER),
-            What::OneLink => self.harm_link(host, LEADER),
-            What::ClientLink => self.harm_link(host, TEST_PROCESS),
+            What::Inbound => peers.for_each(|peer| self.harm_link(fault, peer, host)),
+            What::Outbound | What::Ipv4 => peers.for_each(|peer| self.harm_link(fault, host, peer)),
+            What::OneLink if fault.is_victim_leading() => {
+                self.harm_link(fault, host, OTHER_FOLLOWER)
+            }
+            What::OneLink => self.harm_link(fault, host, LEADER),
+            What::ClientLink => self.harm_link(fault, host, TEST_PROCESS),
             What::NameServer if is_tight => self.name_servers[0].set_lacks_recursion(true),
             What::NameServer => self.name_servers[0].set_silent(true),
             // These need a process, so `sustain_fault` does them.
             What::DiskSpeed | What::Process => {}
-            What::SlowClient | What::GreedyClient | What::LeakyClient => {}
+            What::SlowClient | What::GreedyClient | What::LeakyClient | What::SlowDownload => {}
         }
     }
 
     /// Call it after the victims have been started, and then at every tick of 100 ms while the fault lasts.
-    pub(super) fn sustain_fault(&mut self, tick: u32) {
-        let is_tight = self.cell.how == How::Tight;
-        for &host in self.cell.victim_hosts() {
+    pub(super) fn sustain_fault(&mut self, fault: Cell, tick: u32) {
+        let is_tight = fault.how == How::Tight;
+        for &host in fault.victim_hosts() {
             let is_running = self.cluster.is_running(host);
-            match self.cell.what {
+            match fault.what {
                 // The other program takes whatever the member frees.
                 What::DiskSpace if !is_tight => self.disks[host].fill(),
                 What::Inodes if !is_tight => self.disks[host].use_up_inodes(0),
@@ -126,19 +132,19 @@ impl Site {
         }
     }
 
-    pub(super) fn end_fault(&mut self) {
-        self.bad_client = None;
-        for &host in self.cell.victim_hosts() {
-            self.mend_host(host);
+    pub(super) fn end_fault(&mut self, fault: Cell) {
+        self.bad_clients.retain(|(what, _)| *what != fault.what);
+        for &host in fault.victim_hosts() {
+            self.mend_host(fault, host);
         }
-        self.note("the fault ends");
+        self.note(&format!("the fault {fault} ends"));
     }
 
-    fn mend_host(&mut self, host: usize) {
-        let is_tight = self.cell.how == How::Tight;
+    fn mend_host(&mut self, fault: Cell, host: usize) {
+        let is_tight = fault.how == How::Tight;
         let (disk, data) = (&self.disks[host], self.cluster.data_directory(host));
         let data = data.display();
-        match self.cell.what {
+        match fault.what {
             What::DiskSpace => disk.remove_ballast(),
             What::Inodes => disk.free_inodes(),
             What::DiskSpeed => self.hosts[host].disk_fault = None,
@@ -149,7 +155,7 @@ impl Site {
             }
             What::Process => self.start_member(host),
             What::Memory => self.limit_memory(host, self.cell.memory_bytes()),
-            What::OpenFiles => self.limit_open_files(host, None),
+            What::OpenFiles => self.limit_open_files(fault, host, None),
             What::Clock => fake_clock::set_offset(&self.cluster, host, "+0"),
             What::Inbound | What::Outbound | What::OneLink | What::ClientLink | What::Ipv4
                 if is_tight =>
@@ -161,14 +167,14 @@ impl Site {
             }
             What::NameServer if is_tight => self.name_servers[0].set_lacks_recursion(false),
             What::NameServer => self.name_servers[0].set_silent(false),
-            What::SlowClient | What::GreedyClient | What::LeakyClient => {}
+            What::SlowClient | What::GreedyClient | What::LeakyClient | What::SlowDownload => {}
         }
     }
 
-    fn harm_link(&self, from: usize, to: usize) {
-        match self.cell.how {
+    fn harm_link(&self, fault: Cell, from: usize, to: usize) {
+        match fault.how {
             How::Tight => self.network.throttle(from, to, TIGHT_KILOBITS_PER_SECOND),
-            _ if self.cell.what == What::Ipv4 => self.network.drop_ipv4_packets(from, to),
+            _ if fault.what == What::Ipv4 => self.network.drop_ipv4_packets(from, to),
             How::Gone | How::Flapping => self.network.drop_packets(from, to),
         }
     }
@@ -186,7 +192,7 @@ impl Site {
     }
 
     /// Both servers raise their soft limit as they start, so a start needs a hard limit, which only a restart can lift.
-    fn limit_open_files(&mut self, host: usize, files: Option<u64>) {
+    fn limit_open_files(&mut self, fault: Cell, host: usize, files: Option<u64>) {
         self.hosts[host].open_files_max = files;
         if !self.cluster.is_running(host) {
             return;
@@ -200,7 +206,7 @@ impl Site {
         // A tight limit may stay, because it is enough once the idle clients have left.
         if prlimit(pid, Resource::Nofile, limit).is_err()
             && files.is_none()
-            && self.cell.how != How::Tight
+            && fault.how != How::Tight
         {
             self.kill_member(host);
             self.start_member(host);

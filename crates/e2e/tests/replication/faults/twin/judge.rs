@@ -14,6 +14,8 @@ pub(super) enum Measure {
     /// The longest time without an acknowledged write.
     PauseMillis(Library),
     LostLeases,
+    /// The leases of the client behind a slow link.
+    LostDistantLeases,
     /// Acknowledged writes that a watcher never got.
     LostEvents,
     /// Acknowledged writes that a serving member lacks at the end.
@@ -57,7 +59,8 @@ impl Measure {
             Self::RecoveryMillis => 5000,
             // Chance decides which member renews jetcd's one lease. Go has two on each member.
             Self::LostLeases => return 1,
-            Self::LostEvents
+            Self::LostDistantLeases
+            | Self::LostEvents
             | Self::LostWrites
             | Self::DeadVictims
             | Self::DeadBystanders
@@ -77,6 +80,7 @@ impl fmt::Display for Measure {
             Self::BadCalls(library) => &format!("failed or slow calls of {library:?}"),
             Self::PauseMillis(library) => &format!("longest pause of {library:?} (ms)"),
             Self::LostLeases => "lost leases",
+            Self::LostDistantLeases => "lost leases behind a slow link",
             Self::LostEvents => "lost events",
             Self::LostWrites => "lost writes",
             Self::DeadVictims => "faulty members that died",

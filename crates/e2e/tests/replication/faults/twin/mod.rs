@@ -1,8 +1,8 @@
 //! The twin test: the same fault, load and limits on etcd, on Kvorum, and on one Kvorum member among etcd's.
 //!
 //! etcd is the oracle, so no cell says what should happen. A [cell](cell) is [run](run) on three [sites](site) at once,
-//! and the [judge](judge) compares what the [clients](load) and [probes](probe) saw. The test of a [trial](trial) uses the
-//! same hosts and faults.
+//! and the [judge](judge) compares what the [clients](load) and [probes](probe) saw. Some cells have a [pair](pairs) of faults.
+//! The test of a [trial](trial) uses the same hosts and faults.
 //!
 //! | to add | see |
 //! |---|---|
@@ -16,6 +16,7 @@ mod fault;
 mod judge;
 mod large_store;
 mod load;
+mod pairs;
 mod probe;
 mod results;
 mod run;
@@ -58,7 +59,7 @@ fn follower_with_hung_disk_is_no_worse_than_in_etcd() {
 }
 
 mod full_tier {
-    use super::{Group, assert_group_is_no_worse};
+    use super::{Group, Repeat, assert_group_is_no_worse, assert_no_worse, env};
 
     #[test]
     fn disks() {
@@ -79,11 +80,32 @@ mod full_tier {
     fn clients() {
         assert_group_is_no_worse(Group::Clients);
     }
+
+    #[test]
+    fn pairs() {
+        let seed = env::var("KVORUM_E2E_TWIN_SEED").map_or(0, |it| {
+            it.parse().expect("KVORUM_E2E_TWIN_SEED is a number")
+        });
+        let pairs = match env::var("KVORUM_E2E_TWIN") {
+            Ok(patterns) => super::pairs::select(&patterns, seed),
+            Err(_) => super::pairs::draw(seed),
+        };
+        assert_no_worse(&pairs, Repeat::Losses);
+    }
 }
 
 fn assert_group_is_no_worse(group: Group) {
     let selection = env::var("KVORUM_E2E_TWIN");
-    let mut cells = selection.map_or_else(|_| cell::generated_cells(), |it| cell::select(&it));
+    let singles = |patterns: String| {
+        let singles = patterns.split(',').filter(|it| !it.contains('+'));
+        let cells = Vec::from_iter(singles);
+        if cells.is_empty() {
+            Vec::new()
+        } else {
+            cell::select(&cells.join(","))
+        }
+    };
+    let mut cells = selection.map_or_else(|_| cell::generated_cells(), singles);
     cells.retain(|cell| cell.what.group() == group);
     assert_no_worse(&cells, Repeat::All);
 }

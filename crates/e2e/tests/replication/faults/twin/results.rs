@@ -25,7 +25,7 @@ impl Results {
     }
 
     pub(super) fn cell_folder(&self, cell: Cell) -> PathBuf {
-        self.folder.join(cell.values().join("."))
+        self.folder.join(cell.to_string().replace('/', "."))
     }
 
     pub(super) fn save(&self, cell: Cell, [kvorum, mixed]: &[String; 2]) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
@@ -22,6 +23,8 @@ const LINEUPS: [Lineup; 3] = [Lineup::Etcd, Lineup::Kvorum, Lineup::Mixed];
 pub(super) const TICK: Duration = Duration::from_millis(100);
 /// Longer than the leases' TTL, the calls' timeout, and the time in which a member notices a hung disk.
 const FAULT_TIME: Duration = Duration::from_millis(11_500);
+/// The second fault of a pair begins this much later, by when a member has stepped aside. Both then last [`FAULT_TIME`].
+const SECOND_FAULT_DELAY: Duration = Duration::from_secs(4);
 /// A flapping fault lasts longer than an election timeout, and comes three times.
 const FLAP_TIME: Duration = Duration::from_millis(2500);
 const FLAP_PERIOD: Duration = Duration::from_millis(4500);
@@ -109,7 +112,10 @@ impl Site {
 
     /// Begins the fault together with the cell's circumstances.
     fn open_the_scene(&mut self) {
-        let cell = self.cell;
+        let cell = Cell {
+            second: None,
+            ..self.cell
+        };
         let starters = match cell.when {
             When::Serving => Vec::new(),
             When::Start => cell.victim_hosts().to_vec(),
@@ -120,7 +126,7 @@ impl Site {
             starters.iter().for_each(|&host| self.kill_member(host));
             self.switch_if_due();
         }
-        self.begin_fault();
+        self.begin_fault(cell);
         // A fault that needs a process must be in place before the server's first instruction.
         fs::write(self.gate(), "").expect("the test's folder is writable");
         for host in starters {
@@ -129,37 +135,43 @@ impl Site {
                 self.start_member(host);
             }
         }
-        self.sustain_fault(0);
+        self.sustain_fault(cell, 0);
         fs::remove_file(self.gate()).expect("the gate exists");
     }
 
-    /// Runs the cell's fault from its beginning to its end, and calls `tend` at every tick. Returns when it began.
+    /// Runs the cell's faults from their beginning to their end, and calls `tend` at every tick. Returns when they began.
     pub(super) fn suffer(&mut self, mut tend: impl FnMut(&mut Self, Duration)) -> Instant {
         self.open_the_scene();
         let began = Instant::now();
-        let mut is_faulty = true;
+        let starts = self.cell.faults().zip([Duration::ZERO, SECOND_FAULT_DELAY]);
+        let mut faults =
+            Vec::from_iter(starts.map(|(fault, start)| (fault, start, start.is_zero())));
+        let end = FAULT_TIME + faults[faults.len() - 1].1;
         for tick in 1.. {
             let now = began.elapsed();
-            if now >= FAULT_TIME {
+            if now >= end {
                 break;
             }
-            let is_due = self.cell.how != How::Flapping
-                || now.as_millis() % FLAP_PERIOD.as_millis() < FLAP_TIME.as_millis();
-            match (is_faulty, is_due) {
-                (false, true) => self.begin_fault(),
-                (true, false) => self.end_fault(),
-                _ => {}
+            for (fault, start, is_active) in &mut faults {
+                let is_due = now.checked_sub(*start).is_some_and(|age| {
+                    fault.how != How::Flapping
+                        || age.as_millis() % FLAP_PERIOD.as_millis() < FLAP_TIME.as_millis()
+                });
+                match (std::mem::replace(is_active, is_due), is_due) {
+                    (false, true) => self.begin_fault(*fault),
+                    (true, false) => self.end_fault(*fault),
+                    _ => {}
+                }
             }
-            is_faulty = is_due;
             tend(self, now);
-            if is_faulty {
-                self.sustain_fault(tick);
+            for (fault, ..) in faults.iter().filter(|it| it.2) {
+                self.sustain_fault(*fault, tick);
             }
             // The fault lasts a fixed time, which is the same for all three clusters.
             sleep(TICK);
         }
-        if is_faulty {
-            self.end_fault();
+        for (fault, ..) in faults.iter().filter(|it| it.2) {
+            self.end_fault(*fault);
         }
         began
     }
@@ -259,8 +271,8 @@ impl Site {
                     .into_iter()
                     .map(|it| it.join().expect("a probe does not panic")),
             );
-            let is_bystander =
-                self.cell.what.is_bad_client() || !self.cell.victim_hosts().contains(&host);
+            let spares = |it: Cell| it.what.is_bad_client() || !it.is_victim(host);
+            let is_bystander = self.cell.faults().all(spares);
             let outage = lasting_seconds(&samples, |it| !(it.writes && it.watches));
             for (measure, seconds) in [
                 (
@@ -297,14 +309,17 @@ impl Site {
         let victims = self
             .dead
             .iter()
-            .filter(|host| self.cell.victim_hosts().contains(host))
+            .filter(|host| self.cell.is_victim(**host))
             .count();
+        into.insert(
+            Measure::LostDistantLeases,
+            self.lost_distant_leases.load(Ordering::Relaxed),
+        );
         into.insert(Measure::DeadVictims, victims as u64);
         into.insert(Measure::DeadBystanders, (self.dead.len() - victims) as u64);
         let panicked = self.dead.iter().filter(|&&host| {
             let log = self.cluster.log_lines(host).concat();
-            !self.cell.victim_hosts().contains(&host)
-                && (log.contains("panic: ") || log.contains("panicked"))
+            !self.cell.is_victim(host) && (log.contains("panic: ") || log.contains("panicked"))
         });
         into.insert(Measure::PanickedBystanders, panicked.count() as u64);
         let request = RangeRequest {

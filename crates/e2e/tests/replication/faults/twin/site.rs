@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
@@ -73,7 +75,9 @@ pub(super) struct Host {
 pub(super) struct Site {
     pub(super) cell: Cell,
     pub(super) lineup: Lineup,
-    pub(super) bad_client: Option<BadClient>,
+    /// The clients that are a fault, each with its kind.
+    pub(super) bad_clients: Vec<(What, BadClient)>,
+    pub(super) lost_distant_leases: Arc<AtomicU64>,
     pub(super) hosts: Vec<Host>,
     pub(super) cluster: TestCluster,
     pub(super) disks: Vec<SmallDisk>,
@@ -90,6 +94,7 @@ pub(super) struct Site {
 }
 
 impl Cell {
+    /// The hosts of the first fault.
     pub(super) fn victim_hosts(self) -> &'static [usize] {
         match self.victims {
             Victims::Leader => &[LEADER],
@@ -99,8 +104,12 @@ impl Cell {
         }
     }
 
+    pub(super) fn is_victim(self, host: usize) -> bool {
+        self.faults().any(|it| it.victim_hosts().contains(&host))
+    }
+
     pub(super) fn member_hosts(self) -> std::ops::Range<usize> {
-        let has_learner = self.victims == Victims::Learner || self.when == When::Membership;
+        let has_learner = self.is_victim(LEARNER) || self.when == When::Membership;
         0..FOUNDERS.len() + usize::from(has_learner)
     }
 
@@ -120,7 +129,8 @@ impl Cell {
 
     /// Members find each other in `/etc/hosts` where a link between them fails, and otherwise by DNS.
     fn has_hosts_file(self) -> bool {
-        self.what.group() == Group::Network && self.what != What::NameServer
+        self.faults()
+            .any(|it| it.what.group() == Group::Network && it.what != What::NameServer)
     }
 
     /// Where the mixed cluster has its Kvorum member. The trouble of a host spreads from the victim. That of a process or
@@ -154,7 +164,7 @@ impl Site {
         });
         let mut network = NamespaceHosts::new(HOSTS)?;
         // In the other cells, members would escape a throttle through IPv6.
-        if cell.what == What::Ipv4 && !network.enable_ipv6() {
+        if cell.has_fault(What::Ipv4) && !network.enable_ipv6() {
             record_skip("ipv6", "the hosts have only IPv4");
             return None;
         }
@@ -171,7 +181,8 @@ impl Site {
         let mut site = Self {
             cell,
             lineup,
-            bad_client: None,
+            bad_clients: Vec::new(),
+            lost_distant_leases: Arc::default(),
             hosts: Vec::new(),
             cluster,
             disks: Vec::new(),
@@ -185,9 +196,13 @@ impl Site {
             dead: BTreeSet::new(),
             diary: Vec::new(),
         };
+        let fault = cell
+            .faults()
+            .find(|it| it.what == What::NameServer)
+            .unwrap_or(cell);
         for host in cell.member_hosts() {
             let uses_first =
-                cell.victims == Victims::Majority || cell.victim_hosts().contains(&host);
+                fault.victims == Victims::Majority || fault.victim_hosts().contains(&host);
             site.add_host(host, &resolvers[usize::from(!uses_first)])?;
         }
         Some(site)
@@ -215,7 +230,7 @@ impl Site {
         prefix.extend(self.network.network_only_prefix(host));
         prefix.extend(disk.command_prefix());
         prefix.extend(cgroup.command_prefix());
-        if self.cell.what == What::Clock {
+        if self.cell.has_fault(What::Clock) {
             prefix.extend(fake_clock::command_prefix(&self.cluster, host, &[])?);
         }
         let listed = (0..HOSTS).filter(|&it| it != LEARNER || host == LEARNER);
@@ -255,7 +270,7 @@ impl Site {
         if self.cell.has_hosts_file() {
             for peer in 0..HOSTS {
                 names += &format!("{} n{peer}\n", self.network.address(peer));
-                if self.cell.what == What::Ipv4 {
+                if self.cell.has_fault(What::Ipv4) {
                     names += &format!("{} n{peer}\n", self.network.ipv6_address(peer));
                 }
             }

@@ -67,6 +67,7 @@ fn gone_while_serving(what: What) -> Cell {
         how: How::Gone,
         victims: Victims::Learner,
         when: When::Serving,
+        second: None,
     }
 }
 
