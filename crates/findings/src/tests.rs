@@ -45,7 +45,7 @@ fn on_trial(cluster: &mut ClusterFacts, gauge: &str) {
     cluster.members.pop();
     cluster.members[0].versions = version("3.5.21", None);
     cluster.members[1].is_learner = true;
-    let counts = "trial_matched_entries 5;trial_matched_comparisons 2;trial_matched_revision 4";
+    let counts = "trial_matched_writes 5;trial_matched_seconds 7200;trial_matched_comparisons 2;trial_matched_revision 4";
     let all =
         format!("trial_{gauge};trial_active 1;trial_first_match_timestamp_seconds 1;{counts}");
     gauges(cluster, 1, &all);
@@ -283,9 +283,9 @@ const CASES: &[Case] = &[
     (|c| { c.members.pop(); c.members[1].is_learner = true; gauges(c, 1, "is_replica 1;replica_serving 1"); }, ""),
     (|c| { c.members.pop(); c.members[1].is_learner = true; gauges(c, 1, "is_replica 1"); }, "Warn The read replica m1 refuses clients: the leader has not confirmed it."),
     (|c| { c.members.pop(); c.members[1].is_learner = true; c.members[1].live = None; gauges(c, 0, "known_replicas 1"); }, ""),
-    (|c| on_trial(c, "matched_entries 0"), "Note m1 has yet to be compared with the voters."),
-    (|c| on_trial(c, "last_match_timestamp_seconds 99990"), "Note m1 has matched the voters for 28 hours (entries: 5, comparisons: 2, the last 10 s ago)."),
-    (|c| on_trial(c, "last_match_timestamp_seconds 89000"), "Warn m1 has matched the voters for 28 hours (entries: 5, comparisons: 2, the last 3 hours ago)."),
+    (|c| on_trial(c, "matched_entries 0"), "Note m1 has yet to be compared with etcd."),
+    (|c| on_trial(c, "last_match_timestamp_seconds 99990"), "Note m1 has matched the voters that run etcd for 2 hours (comparisons: 2, writes: 5). It was last compared 10 s ago."),
+    (|c| on_trial(c, "last_match_timestamp_seconds 89000"), "Warn m1 has matched the voters that run etcd for 2 hours (comparisons: 2, writes: 5). It was last compared 3 hours ago."),
     (|c| on_trial(c, "mismatch_revision 9"), "Fail m1 differs from the voters at revision 9. It matched up to revision 4."),
     (|c| flag(c, "kvorum-restore"), "Note m1 still has --kvorum-restore."),
     (|c| { endpoint_b(c); gauges(c, 0, "backup_enabled 0"); }, "Note No member has a continuous backup."),

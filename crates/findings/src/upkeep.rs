@@ -59,6 +59,9 @@ pub(crate) struct TrialScore {
     pub(crate) last_match_age: Option<f64>,
     pub(crate) comparisons: f64,
     pub(crate) entries: f64,
+    pub(crate) writes: f64,
+    /// The time in which comparisons have matched on schedule.
+    pub(crate) seconds: f64,
     pub(crate) revision: f64,
     pub(crate) mismatch: Option<f64>,
 }
@@ -251,6 +254,8 @@ impl Upkeep {
                 last_match_age: since("kvorum_trial_last_match_timestamp_seconds"),
                 comparisons: positive("kvorum_trial_matched_comparisons").unwrap_or(0.0),
                 entries: positive("kvorum_trial_matched_entries").unwrap_or(0.0),
+                writes: positive("kvorum_trial_matched_writes").unwrap_or(0.0),
+                seconds: positive("kvorum_trial_matched_seconds").unwrap_or(0.0),
                 revision: positive("kvorum_trial_matched_revision").unwrap_or(0.0),
                 mismatch: positive("kvorum_trial_mismatch_revision"),
             }),
@@ -297,6 +302,8 @@ mod tests {
             (&metrics.trial_entries, 26.0),
             (&metrics.trial_revision, 27.0),
             (&metrics.trial_mismatch, 28.0),
+            (&metrics.trial_writes, 61.0),
+            (&metrics.trial_seconds, 62.0),
         ] {
             gauge.set(value);
         }
@@ -371,6 +378,8 @@ mod tests {
                 last_match_age: Some(76.0),
                 comparisons: 25.0,
                 entries: 26.0,
+                writes: 61.0,
+                seconds: 62.0,
                 revision: 27.0,
                 mismatch: Some(28.0),
             }),

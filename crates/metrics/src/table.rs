@@ -171,10 +171,12 @@ metrics! {
     replica_serving: Gauge => "kvorum_replica_serving", "1 while this member accepts clients as a read replica.";
     known_replicas: Gauge => "kvorum_known_replicas", "Learners that this member knows to be read replicas.";
     trial: Gauge => "kvorum_trial_active", "1 if this member is a learner on trial beside etcd.";
-    trial_first_match: Gauge => "kvorum_trial_first_match_timestamp_seconds", "Unix time at which the hash of this member on trial first matched the voters'.";
+    trial_first_match: Gauge => "kvorum_trial_first_match_timestamp_seconds", "Unix time at which the hash of this member on trial first matched etcd's.";
     trial_last_match: Gauge => "kvorum_trial_last_match_timestamp_seconds", "Unix time of the trial's last match.";
-    trial_comparisons: Gauge => "kvorum_trial_matched_comparisons", "Comparisons that have matched during the trial, across restarts.";
-    trial_entries: Gauge => "kvorum_trial_matched_entries", "Log entries that this member has applied and a match covers, across restarts.";
+    trial_comparisons: Gauge => "kvorum_trial_matched_comparisons", "Comparisons with etcd that have matched during the trial, across restarts.";
+    trial_entries: Gauge => "kvorum_trial_matched_entries", "Log entries that this member has applied and a match with etcd covers, across restarts.";
+    trial_writes: Gauge => "kvorum_trial_matched_writes", "Revisions that this member has written and a match with etcd covers, across restarts.";
+    trial_seconds: Gauge => "kvorum_trial_matched_seconds", "Time in which this member has run and matched etcd at least hourly, across restarts.";
     trial_revision: Gauge => "kvorum_trial_matched_revision", "Newest revision that has matched during the trial.";
     trial_mismatch: Gauge => "kvorum_trial_mismatch_revision", "Revision at which this member on trial has differed from the voters, or 0.";
     admission_pending: Gauge => "kvorum_admission_pending", "1 while this member waits to be added or promoted.";
@@ -219,8 +221,8 @@ metrics! {
     heartbeat_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
     heavy_reads: Counter => "kvorum_heavy_reads_total", "Reads that were too large for a connection's task and went to the pool.";
     memory_limit: Gauge => "kvorum_memory_limit_bytes", "The memory limit in effect; 0 if there is none.";
-    memory_pool: Gauge["pool"] => "kvorum_memory_pool_bytes", "Memory reserved for heavy reads and large requests, and held by unsent replies.";
-    memory_used: Gauge => "kvorum_memory_used_bytes", "Resident memory of the process without mapped files, plus its files on a tmpfs.";
+    memory_pool: Gauge["pool"] => "kvorum_memory_pool_bytes", "Memory reserved for heavy reads and large requests, and held by unsent replies and by the sockets of clients.";
+    memory_used: Gauge => "kvorum_memory_used_bytes", "Resident and swapped memory of the process without mapped files, plus its socket buffers and its files on a tmpfs.";
     memory_reserved: Gauge => "kvorum_memory_reserved_bytes", "Memory that is kept free, so that all data can be deleted, compacted or replaced by a snapshot.";
     memory_full: Gauge => "kvorum_memory_full_seconds", "How long writes that add data have been held back for lack of memory; 0 if they are not.";
     commits_stalled: Gauge => "kvorum_commits_stalled", "1 while entries have waited two election timeouts for a quorum to store them.";

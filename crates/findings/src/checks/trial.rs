@@ -9,7 +9,7 @@ pub(super) const UNCOMPARED_SECONDS: f64 = 3.0 * 3600.0;
 
 pub(super) fn score(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let trial = member.trial()?;
-    let (revision, entries, count) = (trial.revision, trial.entries, trial.comparisons);
+    let (revision, writes, count) = (trial.revision, trial.writes, trial.comparisons);
     if let Some(mismatch) = trial.mismatch {
         let summary = text!(
             "{member} differs from the voters at revision {mismatch}. It matched up to revision {revision}.",
@@ -26,14 +26,15 @@ pub(super) fn score(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
         let remedy = if member.is_learner { remedy } else { promoted };
         return Some(Finding::new(Fail, summary, remedy).with_health(Health::Corrupt));
     }
-    let summary = match [trial.first_match_age, trial.last_match_age].map(|it| it.map(Seconds)) {
-        [Some(first), Some(last)] => text!(
-            "{member} has matched the voters for {first} (entries: {entries}, comparisons: {count}, the last {last} ago).",
-            "{member} 已与投票成员保持一致 {first:#}（日志条目：{entries}，比较次数：{count}，最近一次在 {last:#}前）。"
+    let time = Seconds(trial.seconds);
+    let summary = match trial.last_match_age.map(Seconds) {
+        Some(last) if count > 0.0 => text!(
+            "{member} has matched the voters that run etcd for {time} (comparisons: {count}, writes: {writes}). It was last compared {last} ago.",
+            "{member} 已与运行 etcd 的投票成员保持一致 {time:#}（比较次数：{count}，写入次数：{writes}）。最近一次比较在 {last:#}前。"
         ),
         _ => text!(
-            "{member} has yet to be compared with the voters.",
-            "{member} 尚未与投票成员比较。"
+            "{member} has yet to be compared with etcd.",
+            "{member} 尚未与 etcd 比较。"
         ),
     };
     let remedy = text!(

@@ -23,6 +23,8 @@ const INTERVAL: Duration = Duration::from_hours(1);
 /// The time that etcd gets for a compaction, plus a second for each [`COMPACTED_BYTES_PER_SECOND`] of the store.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const COMPACTED_BYTES_PER_SECOND: u64 = 4 << 20;
+/// A match that is later than its schedule by more than this ends a time in which nothing was compared.
+const DELAY_MAX: Duration = Duration::from_mins(5);
 /// A voter that has restarted has lost the hash of a compaction for good.
 const COMPACTION_ATTEMPTS_MAX: u32 = 3;
 /// Without a sample, entries are only counted by a later match.
@@ -57,8 +59,10 @@ pub struct Comparison {
 /// The result of a comparison at a revision.
 #[derive(Clone, Copy, Debug)]
 pub enum Verdict {
-    /// A voter has this member's hash.
+    /// A voter that runs etcd has this member's hash.
     Match(i64),
+    /// Another voter has it. That proves nothing about etcd, because Kvorum would share this member's bugs.
+    MatchWithoutEtcd(i64),
     /// Most voters have another.
     Mismatch(i64),
 }
@@ -72,6 +76,8 @@ pub struct Trial {
     pause: Duration,
     /// Revisions with the last entry that was seen at each, oldest first. A compaction vouches only for an old one.
     samples: VecDeque<(i64, LogIndex)>,
+    /// When this process last matched etcd.
+    matched_at: Option<Moment>,
 }
 
 impl Trial {
@@ -86,6 +92,10 @@ impl Trial {
     /// Returns the comparison to make now. `time` is the Unix time in seconds.
     pub fn poll(&mut self, now: Moment, time: u64, facts: TrialFacts) -> Option<Comparison> {
         let record = &mut self.record;
+        // The revision at `restored` is not known, so the writes since then are passed over too.
+        if facts.restored.0 > record.index || record.counted_revision.is_none() {
+            record.counted_revision = Some(facts.revision);
+        }
         record.index = record.index.max(facts.restored.0);
         self.samples.pop_back_if(|it| it.0 == facts.revision);
         if self.samples.len() < SAMPLES_MAX {
@@ -119,9 +129,22 @@ impl Trial {
                     record.entries += index.0.saturating_sub(record.index);
                     record.index = record.index.max(index.0);
                 }
+                let counted = record.counted_revision.get_or_insert(revision);
+                record.writes += u64::try_from(revision - *counted).unwrap_or(0);
+                *counted = revision.max(*counted);
+                let gap = self
+                    .matched_at
+                    .replace(now)
+                    .map(|at| now.0.as_secs() - at.0.as_secs());
+                let gap_max = (INTERVAL + self.pause + DELAY_MAX).as_secs();
+                record.matched_seconds += gap.filter(|it| *it <= gap_max).unwrap_or(0);
                 record.first_match.get_or_insert(time);
                 (record.last_match, record.revision) = (time, record.revision.max(revision));
                 record.comparisons += 1;
+            }
+            Some(Verdict::MatchWithoutEtcd(revision)) => {
+                (record.last_match, record.revision) = (time, record.revision.max(revision));
+                self.matched_at = None;
             }
             Some(Verdict::Mismatch(revision)) if done.has_differed => {
                 record.revision = record.revision.min(revision - 1);

@@ -12,14 +12,14 @@ use crate::small_file;
 const FILE_NAME: &str = "trial";
 const FORMAT_LINE: &[u8] = b"kvorum-trial 1\n";
 
-/// What a trial has shown so far. Times are Unix seconds.
+/// What a trial has shown so far. Times are Unix seconds. Only matches with etcd add to the counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialRecord {
     /// The ID of the member on trial.
     pub member: u64,
-    /// The time of the first match.
+    /// The time of the first match with etcd.
     pub first_match: Option<u64>,
-    /// The time of the last match; 0 without one.
+    /// The time of the last match with any voter; 0 without one.
     pub last_match: u64,
     /// The number of matches.
     pub comparisons: u64,
@@ -33,6 +33,16 @@ pub struct TrialRecord {
     pub revision: i64,
     /// The revision at which the hashes have differed.
     pub mismatch: Option<i64>,
+    // Release 0.4.0 ignores the following fields, and leaves them out. With a new format line it would forget a mismatch.
+    /// The number of revisions that this member has written itself, and that a match covers.
+    #[serde(default)]
+    pub writes: u64,
+    /// The last revision that was counted or passed over; `None` until the member has looked at its store.
+    #[serde(default)]
+    pub counted_revision: Option<i64>,
+    /// The time between matches that followed each other on schedule.
+    #[serde(default)]
+    pub matched_seconds: u64,
 }
 
 impl TrialRecord {

@@ -70,6 +70,63 @@ fn match_counts_only_applied_entries_that_its_hash_covers() {
 }
 
 #[test]
+fn match_counts_only_writes_that_this_member_has_applied() {
+    let mut trial = matched_once();
+    run(&mut trial, 100..200, Some(50), Some(Verdict::Match));
+    assert_eq!(trial.record.writes, 50);
+    let after_snapshot = TrialFacts {
+        revision: 200,
+        applied: LogIndex(400),
+        restored: LogIndex(400),
+        bytes: 0,
+        compaction: None,
+    };
+    trial.poll(
+        Moment(Duration::from_secs(200)),
+        START + 200,
+        after_snapshot,
+    );
+    run(&mut trial, 201..300, Some(150), Some(Verdict::Match));
+    assert_eq!((trial.record.comparisons, trial.record.writes), (3, 50));
+    run(&mut trial, 300..400, Some(260), Some(Verdict::Match));
+    assert_eq!(trial.record.writes, 110);
+}
+
+#[test]
+fn time_without_comparisons_does_not_count() {
+    let mut trial = matched_once();
+    let mut seconds_after = |seconds, verdict| {
+        run(&mut trial, seconds, None, verdict);
+        trial.record.matched_seconds
+    };
+    assert_eq!(seconds_after(100..4000, Some(Verdict::Match)), 3603);
+    // The voters give no hash for hours, and then match again.
+    assert_eq!(seconds_after(4000..20_000, None), 3603);
+    assert_eq!(seconds_after(20_000..23_000, Some(Verdict::Match)), 3603);
+    assert_eq!(trial.record.comparisons, 3);
+
+    let mut restarted = Trial::new(trial.record);
+    let matches = run(&mut restarted, 23_000..31_000, None, Some(Verdict::Match));
+    assert_eq!(
+        (matches.len(), restarted.record.matched_seconds),
+        (2, 2 * 3603)
+    );
+}
+
+#[test]
+fn match_without_etcd_counts_nothing() {
+    let mut trial = matched_once();
+    let before = trial.record;
+    let matches = run(&mut trial, 100..4000, None, Some(Verdict::MatchWithoutEtcd));
+    let expected = TrialRecord {
+        last_match: START + 3606,
+        revision: 3606,
+        ..before
+    };
+    assert_eq!((matches, trial.record), (vec![3606], expected));
+}
+
+#[test]
 fn inconclusive_comparisons_back_off_and_give_up_a_compaction() {
     let mut trial = matched_once();
     assert_eq!(
@@ -142,8 +199,24 @@ fn format_1_record_loads_only_with_matching_member_id() {
         compaction: 30,
         revision: 31,
         mismatch: None,
+        writes: 0,
+        counted_revision: None,
+        matched_seconds: 0,
     };
     assert_eq!(load(text, 7), Some(Some(record)));
+    let with_writes = TrialRecord {
+        writes: 19,
+        counted_revision: Some(31),
+        matched_seconds: 300,
+        ..record
+    };
+    let current = include_str!("../../testdata/trial-1-with-writes.txt");
+    assert_eq!(load(current, 7), Some(Some(with_writes)));
+    // Release 0.4.0 finds all that it knows, and skips the rest.
+    files.save_trial(Some(with_writes)).unwrap();
+    let saved = small_file::read(&files.vfs, &files.member.join("trial")).unwrap();
+    assert_eq!(saved.as_deref(), Some(current.as_bytes()));
+    assert!(current.starts_with(text.trim_end_matches(['}', '\n'])));
     assert_eq!(load(text, 8), Some(None));
     assert_eq!(load(&text.replace("trial 1", "trial 2"), 7), None);
     assert_eq!(load(&text[..40], 7), None);

@@ -21,9 +21,12 @@ impl Simulation {
         let Some((record, applied)) = self.compare_with_leader(node_index) else {
             return;
         };
-        if record.mismatch.is_some() || record.entries > applied {
+        if record.mismatch.is_some()
+            || record.entries > applied
+            || record.writes > record.revision as u64
+        {
             self.report_violation(
-                "a trial must find no mismatch, and count no entry twice",
+                "a trial must find no mismatch, and count no entry or write twice",
                 format!("member {node_index} has {record:?} at entry {applied}"),
             );
         }

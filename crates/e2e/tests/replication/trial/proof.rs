@@ -97,18 +97,18 @@ fn mismatch_outlasts_the_flag_and_a_promotion() {
 fn check_counts(cluster: &mut TestCluster) -> i64 {
     const COUNTS: [&str; 3] = [
         "trial_first_match_timestamp_seconds",
-        "trial_matched_entries",
+        "trial_matched_writes",
         "trial_matched_comparisons",
     ];
     let counts = |cluster: &TestCluster| COUNTS.map(|it| gauge(cluster, it));
-    let [since, entries, _] = counts(cluster);
+    let [since, writes, _] = counts(cluster);
     write_and_compact(cluster);
     wait_for_gauge(cluster, COUNTS[2], 2);
     let before = counts(cluster);
-    assert!(before[0] == since && before[1] >= entries + 2, "{before:?}");
+    assert!(before[0] == since && before[1] > writes, "{before:?}");
     cluster.restart(LEARNER);
     assert_eq!(counts(cluster), before);
-    let text = format!("(entries: {}, comparisons: 2,", before[1]);
+    let text = format!("(comparisons: 2, writes: {})", before[1]);
     for command in ["status", "doctor"] {
         assert_no_advice(&expect(cluster, 0, command, &text));
     }

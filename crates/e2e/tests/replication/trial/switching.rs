@@ -23,8 +23,12 @@ pub(super) fn check(release: ServerUnderTest) -> Option<()> {
     }
     switch(&mut cluster, 1)?;
     switch(&mut cluster, 2)?;
+    let counts =
+        || ["trial_matched_comparisons", "trial_matched_writes"].map(|it| gauge(&cluster, it));
+    let with_etcd = counts();
     let revision = write_and_compact(&cluster);
     wait_for_gauge(&cluster, "trial_matched_revision", revision);
+    assert_eq!(counts(), with_etcd);
     wait_for_gauge(&cluster, "backup_revision", revision);
     let spans = run_on_backup(&cluster, "list").stdout;
     assert_eq!(spans.lines().count(), 2, "a heading and one span: {spans}");

@@ -108,8 +108,12 @@ async fn compare(member: &MemberHandle, comparison: Comparison, turn: usize) -> 
     };
     let mut voters = Vec::from_iter(view.cluster.membership.voters());
     let answers = join_all(voters.iter().map(|it| runs_kvorum(&dialer, it))).await;
+    let runs_etcd = |(voter, answer): (&&ClusterMember, &Option<bool>)| {
+        (*answer == Some(false)).then(|| voter.id())
+    };
+    let etcd_voters = Vec::from_iter(voters.iter().zip(&answers).filter_map(runs_etcd));
     // A Kvorum voter would share this member's bugs.
-    if answers.contains(&Some(false)) {
+    if !etcd_voters.is_empty() {
         let mut answers = answers.into_iter();
         voters.retain(|_| answers.next() != Some(Some(true)));
     }
@@ -140,7 +144,10 @@ async fn compare(member: &MemberHandle, comparison: Comparison, turn: usize) -> 
         match vote.inspect_err(|reason| log(reason)) {
             Ok(HashVote::Hash(it)) if it == ours.hash => {
                 log("equal");
-                return Some(Verdict::Match(ours.revision));
+                return Some(match etcd_voters.contains(&voter.id()) {
+                    true => Verdict::Match(ours.revision),
+                    false => Verdict::MatchWithoutEtcd(ours.revision),
+                });
             }
             Ok(_) => {
                 log("different");
@@ -175,6 +182,8 @@ fn report(member: &MemberHandle, record: TrialRecord) {
         (&metrics.trial_first_match, record.first_match.unwrap_or(0)),
         (&metrics.trial_last_match, record.last_match),
         (&metrics.trial_entries, record.entries),
+        (&metrics.trial_writes, record.writes),
+        (&metrics.trial_seconds, record.matched_seconds),
         (&metrics.trial_revision, record.revision as u64),
         (&metrics.trial_comparisons, record.comparisons),
         (&metrics.trial_mismatch, record.mismatch.unwrap_or(0) as u64),
