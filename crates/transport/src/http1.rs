@@ -20,6 +20,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
+use super::budget::Charge;
 use super::connection_slots::ConnectionSlot;
 use super::flusher::ConnectionFlusher;
 use super::socket::RewoundSocket;
@@ -80,12 +81,13 @@ pub(super) async fn serve_connection(
         let is_in_body = move || input.is_in_body();
         let reply =
             wait_for_request_memory(reply, length.unwrap_or(0), is_in_body, &peer, &settings);
-        let flusher = flusher.clone();
+        let (flusher, unsent) = (flusher.clone(), settings.budget.unsent());
         async move {
             let mut answer = reply.await;
             if let OutgoingHttpBody::Chunked(mut chunks) = answer.body {
                 chunks.set_flusher(flusher);
-                answer.body = OutgoingHttpBody::Chunked(Box::new(PacedChunks::new(chunks)));
+                let paced = PacedChunks::new(chunks, Charge::new(unsent));
+                answer.body = OutgoingHttpBody::Chunked(Box::new(paced));
             }
             if let Some((io, upgrades, socket)) = upgrade
                 && let OutgoingHttpBody::WebSocket(session) = answer.body
@@ -148,7 +150,8 @@ pub(super) async fn serve_connection(
     if let Ok((io, session)) = upgraded.try_recv()
         && let Ok(io) = io.await
     {
-        Box::pin(websocket::run_session(io, session)).await;
+        let buffer = Charge::new(&settings.budget.pages);
+        Box::pin(websocket::run_session(io, session, buffer)).await;
     }
 }
 

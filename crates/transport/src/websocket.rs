@@ -20,11 +20,15 @@ use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tungstenite::{Error, Message};
 
+use super::budget::Charge;
 use super::http_body::WebSocketSession;
 use super::{HttpBody, HttpRequest, OutgoingHttpBody, StreamingHttpResponse, http_responses};
 
 /// WebSocket messages above this size are sent in fragments.
 const FRAGMENT_BYTES_MAX: usize = 1 << 20;
+
+/// The same while the write buffers of all WebSockets add up. The library never shrinks one.
+const TIGHT_FRAGMENT_BYTES_MAX: usize = 16 << 10;
 
 /// Initial size of the read buffer, which every idle WebSocket keeps.
 const READ_BUFFER_BYTES: usize = 4096;
@@ -71,8 +75,8 @@ pub fn accept_upgrade<F: Future<Output = OutgoingHttpBody> + Send + 'static>(
     }
 }
 
-/// Runs a WebSocket session until its response ends or the client leaves.
-pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
+/// Runs a WebSocket session until its response ends or the client leaves. `buffer` is for the memory of its write buffer.
+pub(super) async fn run_session(io: Upgraded, session: WebSocketSession, buffer: Charge) {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
         .write_buffer_size(0)
@@ -86,6 +90,8 @@ pub(super) async fn run_session(io: Upgraded, session: WebSocketSession) {
     let mut writer = WebSocketWriter {
         sink,
         is_mid_message: false,
+        buffer,
+        buffer_bytes: TIGHT_FRAGMENT_BYTES_MAX,
     };
     let (sender, receiver) = mpsc::channel(1);
     let response = (session.respond)(HttpBody::from_chunks(receiver));
@@ -129,6 +135,9 @@ async fn forward_client_messages(
 struct WebSocketWriter {
     sink: SplitSink<UpgradedWebSocket, Message>,
     is_mid_message: bool,
+    buffer: Charge,
+    /// The largest frame so far, for which the library's write buffer has grown.
+    buffer_bytes: usize,
 }
 
 impl WebSocketWriter {
@@ -156,13 +165,15 @@ impl WebSocketWriter {
         mut text: Bytes,
         ends_message: bool,
     ) -> Result<(), Error> {
-        // The library copies each frame, and that copy counts against the memory limit as long as the original exists.
-        let _counted = text.clone();
         if text.ends_with(b"\n") {
             text.truncate(text.len() - 1);
         }
+        if text.len() > self.buffer_bytes && !self.buffer.meter.is_tight() {
+            self.buffer_bytes = text.len().min(FRAGMENT_BYTES_MAX);
+            self.buffer.set(self.buffer_bytes);
+        }
         loop {
-            let fragment = text.split_to(text.len().min(FRAGMENT_BYTES_MAX));
+            let fragment = text.split_to(text.len().min(self.buffer_bytes));
             let kind = if self.is_mid_message {
                 Data::Continue
             } else {

@@ -142,8 +142,8 @@ pub struct ClientBudget {
     pub(crate) waiting_requests: Arc<MemoryMeter>,
     unsent: Arc<MemoryMeter>,
     sockets: Arc<MemoryMeter>,
-    /// The unsent pages that were encoded whole. They get as much as `unsent`.
-    pages: Arc<MemoryMeter>,
+    /// The unsent pages that were encoded whole, and the write buffers of WebSockets. They get as much as `unsent`.
+    pub(crate) pages: Arc<MemoryMeter>,
     watchers: Arc<MemoryMeter>,
     are_writes_held_back: AtomicBool,
     /// Signals that writes have begun to be held back.

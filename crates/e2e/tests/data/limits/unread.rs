@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::grpc::{LIMIT, RawGrpcConnection, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::memory_guard::anonymous_bytes;
 use kvorum_e2e::peers::ServerUnderTest::Kvorum;
@@ -84,6 +84,40 @@ fn sockets_of_stalled_watchers_count_and_are_freed() {
             (ended > 0.0 && socket_bytes(cluster.client_port(0)) < full_bytes).then_some(())
         });
     });
+}
+
+/// Guards against a write buffer that each WebSocket keeps, as large as its largest message.
+#[test]
+fn idle_websocket_watchers_stay_within_the_limit() {
+    const UPGRADE: &str = "GET /v3/watch HTTP/1.1\r\nHost: m\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+    const WATCH_W: &[u8] = br#"{"create_request":{"key":"dw=="}}"#;
+    let Some(cluster) = start() else { return };
+    // A text frame with a mask of zeros.
+    let create = [&[0x81, 0x80 | WATCH_W.len() as u8, 0, 0, 0, 0], WATCH_W].concat();
+    let mut watchers = Vec::from_iter((0..CLIENTS).map(|_| {
+        let mut socket = TcpStream::connect(cluster.client_address(0)).unwrap();
+        socket.set_read_timeout(Some(LIMIT)).unwrap();
+        for request in [UPGRADE.as_bytes(), &create] {
+            socket.write_all(request).unwrap();
+            assert_ne!(socket.read(&mut [0; 1024]).unwrap(), 0);
+        }
+        socket
+    }));
+    block_on(async {
+        connect(&cluster, 0)
+            .await
+            .put_value_of_size("w", 200_000)
+            .await
+            .unwrap()
+    });
+    // Each reads most of the event, in whatever order the member has memory for them.
+    std::thread::scope(|scope| {
+        for socket in &mut watchers {
+            scope.spawn(|| socket.read_exact(&mut vec![0; 260_000]).unwrap());
+        }
+    });
+    assert_within_limit(&cluster);
 }
 
 /// Each of these lists is small enough to be encoded at once.

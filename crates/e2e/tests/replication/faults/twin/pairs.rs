@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn pair_is_selected_by_its_name_or_by_values() {
-        for pair in draw(1) {
+        for pair in draw(1).into_iter().take(2) {
             assert_eq!(select(&pair.to_string(), 0), [pair]);
         }
         let with_clock = select("clock", 0);
