@@ -29,10 +29,8 @@ use crate::transfer::{TransferProgress, Upload};
 
 /// Size of a gRPC frame header: compression flag and message length.
 const FRAME_HEADER_BYTES: usize = 5;
-/// Flow control window of each stream.
+/// Flow control window of each stream and of the connection.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// That of the connection is much larger, so that streams which are read slowly do not hold up the replies to keep-alives.
-const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 const HEADER_LIST_BYTES_MAX: u32 = 1 << 20;
 
 pub(crate) enum CallError {
@@ -81,7 +79,7 @@ impl EndpointConnection {
         let (sender, mut connection) = h2::client::Builder::new()
             .initial_max_send_streams(0)
             .initial_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES)
             .max_header_list_size(match insists {
                 true => INSISTING_HEADER_LIST_BYTES,
                 false => HEADER_LIST_BYTES_MAX,
