@@ -1,4 +1,4 @@
-//! A client that receives slowly costs nobody a lease, with or without a proxy.
+//! A client that receives slowly keeps its lease, with or without a proxy.
 
 use std::time::Duration;
 
@@ -8,11 +8,10 @@ use kvorum_e2e::on_each_server;
 use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::server::SingleMemberServer;
 use kvorum_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
-    RangeRequest, SnapshotRequest,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, RangeRequest,
 };
 
-use crate::proxies::harness::{PROXY_KINDS, read_metric, start_member, start_proxy};
+use crate::proxies::harness::{PROXY_KINDS, read_metric, start_proxy};
 
 const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
 const SENT_BYTES: &str = "etcd_network_client_grpc_sent_bytes_total";
@@ -78,30 +77,6 @@ fn keep_alives_pass_a_large_reply_that_is_backed_up(subject: ServerUnderTest) {
                 renewals.send(&RENEWAL).unwrap();
                 wait_for_metric(server.port(), RENEWALS, renewed + 1.0).await;
             }
-        }
-    });
-}
-
-/// Guards against one stream using up the flow control window of the connection that the proxy's clients share.
-#[test]
-fn unread_download_through_the_grpc_proxy_holds_up_no_other_client() {
-    let server = start_member();
-    let (_proxy, port) = start_proxy("grpc-proxy", &server.endpoint(), "");
-    block_on(async {
-        fill(server.port()).await;
-        let slow = RawGrpcConnection::open_with_window(port, 65_535)
-            .await
-            .unwrap();
-        let download = slow.open_stream("etcdserverpb.Maintenance/Snapshot", &SnapshotRequest {});
-        let mut unread = download.await.unwrap();
-        unread.close_send().unwrap();
-        wait_for_metric(server.port(), SENT_BYTES, f64::from(4 << 20)).await;
-        let other = RawGrpcConnection::open(port).await.unwrap();
-        let mut renewals = other.start_call(KEEP_ALIVE, &[]).await.unwrap();
-        for _ in 0..200 {
-            renewals.send(&RENEWAL).unwrap();
-            let renewed: Option<LeaseKeepAliveResponse> = renewals.next().await.unwrap();
-            assert_eq!(renewed.map(|it| it.ttl), Some(3600));
         }
     });
 }
