@@ -27,14 +27,14 @@ fn start() -> Option<TestCluster> {
 
 /// The output that the kernel holds for the clients of a port, also in sockets that the member has closed.
 fn socket_bytes(port: u16) -> u64 {
-    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux has this table");
     let local = format!(":{port:04X}");
     let queues = table.lines().filter_map(|line| {
         let fields = Vec::from_iter(line.split_whitespace());
         let (output, _) = fields[4].split_once(':')?;
         fields[1]
             .ends_with(&local)
-            .then(|| u64::from_str_radix(output, 16).unwrap())
+            .then(|| u64::from_str_radix(output, 16).expect("a hexadecimal number"))
     });
     queues.sum()
 }

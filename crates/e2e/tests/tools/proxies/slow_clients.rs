@@ -19,17 +19,22 @@ const RENEWAL: LeaseKeepAliveRequest = LeaseKeepAliveRequest { id: 7 };
 
 /// Stores more than all buffers on the way can hold, and grants the lease of [`RENEWAL`].
 async fn fill(port: u16) {
-    let client = RawGrpcConnection::open(port).await.unwrap();
+    let client = RawGrpcConnection::open(port)
+        .await
+        .expect("the server is alive");
     for number in 0..24 {
         let key = format!("/app/{number}");
-        client.put_value_of_size(&key, 600_000).await.unwrap();
+        client
+            .put_value_of_size(&key, 600_000)
+            .await
+            .expect("the server is alive");
     }
     let grant = LeaseGrantRequest {
         ttl: 3600,
         id: RENEWAL.id,
     };
     let granted = client.call::<LeaseGrantResponse>("etcdserverpb.Lease/LeaseGrant", &grant);
-    granted.await.unwrap();
+    granted.await.expect("the server is alive");
 }
 
 /// The connections of this runtime go on sending meanwhile.
@@ -58,8 +63,11 @@ fn keep_alives_pass_a_large_reply_that_is_backed_up(subject: ServerUnderTest) {
         for port in [server.port(), proxies[0].1, proxies[1].1] {
             let slow = RawGrpcConnection::open_and_stall_after(port, 100_000)
                 .await
-                .unwrap();
-            let mut renewals = slow.start_call(KEEP_ALIVE, &[]).await.unwrap();
+                .expect("the server is alive");
+            let mut renewals = slow
+                .start_call(KEEP_ALIVE, &[])
+                .await
+                .expect("the server is alive");
             let list = RangeRequest {
                 key: "/app/".into(),
                 range_end: "/app0".into(),
@@ -69,12 +77,12 @@ fn keep_alives_pass_a_large_reply_that_is_backed_up(subject: ServerUnderTest) {
             let mut unread = slow
                 .open_stream("etcdserverpb.KV/Range", &list)
                 .await
-                .unwrap();
-            unread.close_send().unwrap();
+                .expect("the server is alive");
+            unread.close_send().expect("the server is alive");
             wait_for_metric(server.port(), SENT_BYTES, sent_bytes + 14e6).await;
             for _ in 0..20 {
                 let renewed = metric(RENEWALS);
-                renewals.send(&RENEWAL).unwrap();
+                renewals.send(&RENEWAL).expect("the server is alive");
                 wait_for_metric(server.port(), RENEWALS, renewed + 1.0).await;
             }
         }

@@ -91,7 +91,7 @@ impl Site {
             What::Inbound => peers.for_each(|peer| self.harm_link(fault, peer, host)),
             What::Outbound | What::Ipv4 => peers.for_each(|peer| self.harm_link(fault, host, peer)),
             What::OneLink if fault.is_victim_leading() => {
-                self.harm_link(fault, host, OTHER_FOLLOWER)
+                self.harm_link(fault, host, OTHER_FOLLOWER);
             }
             What::OneLink => self.harm_link(fault, host, LEADER),
             What::ClientLink => self.harm_link(fault, host, TEST_PROCESS),
