@@ -42,7 +42,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   dist --merge A.tar B.tar ... [--output DIR]
                       combine the container images of several architectures
   pgo                 profile the server under load; writes etcd.profdata and an optimized etcd to target/pgo
-  package-tools [--kubernetes | --consumers]
+  package-tools [--kubernetes | --consumers | --vm]
                       install the tools for the package tests into target/package-tools
   release-check install [--debug]
                       check `cargo install --git` and `--path`; builds in target/install-check
@@ -86,6 +86,7 @@ fn main() -> ExitCode {
         ["package-tools"] => dist::tools::install_for_tests(),
         ["package-tools", "--kubernetes"] => dist::tools::install_kubernetes(),
         ["package-tools", "--consumers"] => dist::tools::install_consumers(),
+        ["package-tools", "--vm"] => dist::guest_image::install(),
         ["release-check", "install", flags @ ..] => dist::release_check::check_cargo_install(flags),
         ["release-check", "reproducible", flags @ ..] => {
             dist::release_check::check_reproducible(flags)

@@ -9,7 +9,7 @@ use crate::process::run_verbose;
 use crate::root;
 
 const SCRIPTS: &str = "deploy/linux/*.sh crates/e2e/testbed/{testbed,hosts,*.sh,files/usr/sbin/*} \
-    crates/e2e/tests/tools/manual/*.sh xtask/tests/packages/support/enter-* run .ci/run xtask/scripts/*";
+    crates/e2e/tests/tools/manual/*.sh xtask/tests/packages/support/{enter-*,vm/*} run .ci/run xtask/scripts/*";
 
 pub(crate) fn run() -> Result<()> {
     apt_install_if_command_missing("shellcheck", &["shellcheck"])?;

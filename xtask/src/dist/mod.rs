@@ -8,6 +8,7 @@ pub(crate) mod assets;
 pub(crate) mod binaries;
 mod checksums;
 mod files;
+pub(crate) mod guest_image;
 mod image;
 mod man;
 mod nfpm;

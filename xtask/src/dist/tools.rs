@@ -60,13 +60,7 @@ pub(super) fn ensure_unpacked_image_packages() -> Result<PathBuf> {
 
 /// `cargo xtask package-tools`: installs everything that `xtask/tests/packages` needs. Requires root.
 pub(crate) fn install_for_tests() -> Result<()> {
-    let missing = TEST_COMMANDS
-        .iter()
-        .filter(|(command, _)| !is_on_path(command));
-    let missing: Vec<&str> = missing.map(|(_, package)| *package).collect();
-    if !missing.is_empty() {
-        apt_install(&missing)?;
-    }
+    install_missing_commands(TEST_COMMANDS)?;
     ensure_nfpm()?;
     ensure_unpacked_image_packages()?;
     install_cached(
@@ -98,6 +92,16 @@ pub(crate) fn install_consumers() -> Result<()> {
     install_cached("consumers", &packages, conda_install_prefix).map(drop)
 }
 
+/// Takes pairs of a command and the Debian package that has it.
+pub(super) fn install_missing_commands(commands: &[(&str, &str)]) -> Result<()> {
+    let missing = commands.iter().filter(|(command, _)| !is_on_path(command));
+    let missing: Vec<&str> = missing.map(|(_, package)| *package).collect();
+    if !missing.is_empty() {
+        apt_install(&missing)?;
+    }
+    Ok(())
+}
+
 fn conda_install_prefix(directory: &Path, packages: &[&str]) -> Result<()> {
     conda_install(&directory.join("prefix"), packages)
 }
@@ -125,7 +129,7 @@ fn pip_install(directory: &Path, packages: &[&str]) -> Result<()> {
 }
 
 /// Calls `install` unless the directory `name` already has these packages. Returns the directory.
-fn install_cached(
+pub(super) fn install_cached(
     name: &str,
     packages: &[&str],
     install: fn(&Path, &[&str]) -> Result<()>,

@@ -121,7 +121,7 @@ pub(super) const STAGES: &[Stage] = &[
     full_tier_tests("hosts", "test(/^manual::full_tier::/)"),
     full_tier_tests(
         "packages",
-        "binary_id(xtask::packages) and not test(/^(control_plane|undo)::/)",
+        "binary_id(xtask::packages) and not test(/^(control_plane|undo|vm)::/)",
     ),
     full_tier_tests(
         "kubernetes",
@@ -175,6 +175,14 @@ pub(super) const STAGES: &[Stage] = &[
         tiers: &[Tier::Full],
         action: Action::FilteredTestsOnBuild(
             "test(/::full_tier::/) and test(/^(conversions|limits)::/)",
+            build_shipped_programs,
+        ),
+    },
+    Stage {
+        name: "vm",
+        tiers: &[Tier::Full],
+        action: Action::FilteredTestsOnBuild(
+            "binary_id(xtask::packages) and test(/^vm::/)",
             build_shipped_programs,
         ),
     },

@@ -10,6 +10,7 @@ mod objects;
 mod sandbox;
 mod transcript;
 mod undo;
+mod vm;
 
 use std::fs;
 

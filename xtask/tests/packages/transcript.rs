@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 const SEPARATOR: char = '\x1e';
 
 pub(crate) struct Step<'a> {
-    command: &'a str,
+    pub(crate) command: &'a str,
     expected: Vec<&'a str>,
 }
 

@@ -1,0 +1,25 @@
+//! Waits for something to happen in the guest.
+
+use std::thread;
+use std::time::Duration;
+
+use anyhow::Result;
+use kvorum_e2e::machine_time::StallTolerantStopwatch;
+
+/// Only stops a hung test. An emulated processor is many times slower than a real one.
+pub(super) const LIMIT: Duration = Duration::from_mins(4);
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+
+/// Repeats `probe` until it succeeds. After [`LIMIT`], returns its last error.
+pub(super) fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
+    let clock = StallTolerantStopwatch::start();
+    loop {
+        match probe() {
+            Ok(value) => return Ok(value),
+            Err(error) if clock.elapsed() > LIMIT => {
+                return Err(error.context(format!("timed out waiting until {what}")));
+            }
+            Err(_) => thread::sleep(PAUSE),
+        }
+    }
+}
