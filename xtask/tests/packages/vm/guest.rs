@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use kvorum_e2e::server::free_port;
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 
 use super::inputs::{DEB, Inputs};
 use super::wait::{self, wait_until};
@@ -21,9 +21,11 @@ pub(super) const CLIENT_PORTS: [u16; 3] = [2379, 2389, 2399];
 /// the memory, which must be more than a member's limit in the memory test.
 const HARDWARE: &str = "-accel tcg -cpu qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt -smp 1 -m 3072 \
     -nodefaults -display none -no-reboot -device virtio-rng-pci";
-/// The check of the timer fails on a busy machine, and the self-tests of the ciphers take seconds.
+/// The check of the timer fails on a busy machine. The options after it save time: with random addresses, QEMU would
+/// translate the code of each new process again.
 const KERNEL_OPTIONS: &str = "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 panic=-1 \
-    no_timer_check cryptomgr.notests";
+    no_timer_check cryptomgr.notests norandmaps init_on_alloc=0 audit=0 \
+    systemd.ssh_auto=no systemd.mask=systemd-udev-trigger.service";
 
 #[derive(Clone, Copy)]
 pub(super) enum Init {
@@ -72,20 +74,17 @@ impl Guest {
 
     pub(super) fn boot(&mut self) -> Result<()> {
         let console = self.file("console.log");
-        let log = File::create(&console)?;
-        let mut command = self.qemu_command();
-        command.stdin(Stdio::null()).stderr(log.try_clone()?);
-        let qemu = self.qemu.insert(command.stdout(log).spawn()?);
-        let output = || fs::read(&console).map(|it| String::from_utf8_lossy(&it).into_owned());
+        let qemu = spawn_with_output(self.qemu_command(), File::create(&console)?)?;
+        let qemu = self.qemu.insert(qemu);
         let exit = wait_until("the guest has booted", || {
-            let (exit, output) = (qemu.try_wait()?, output()?);
+            let (exit, output) = (qemu.try_wait()?, read_text(&console)?);
             ensure!(
                 exit.is_some() || output.contains("guest is ready"),
                 "{output}"
             );
             Ok(exit)
         })?;
-        ensure!(exit.is_none(), "QEMU has exited: {}", output()?);
+        ensure!(exit.is_none(), "QEMU has exited: {}", read_text(&console)?);
         self.note("booted");
         Ok(())
     }
@@ -105,18 +104,14 @@ impl Guest {
     }
 
     pub(super) fn run_as(&self, user: &str, script: &str) -> Result<String> {
-        let mut ssh = Command::new("timeout");
-        ssh.args(["--foreground", &wait::LIMIT.as_secs().to_string()]);
-        ssh.args(["ssh", "-l", user, "-F"]);
-        ssh.arg(self.file("ssh_config")).arg("guest");
-        ssh.arg(format!("exec 2>&1; set -e; PATH=$PATH:/inputs\n{script}"));
-        let output = ssh.output()?;
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        ensure!(
-            output.status.success(),
-            "$ {script}\n{text}-- {}",
-            output.status
-        );
+        let output = NamedTempFile::new()?;
+        let mut ssh = Command::new("ssh");
+        ssh.args(["-l", user, "-F"]).arg(self.file("ssh_config"));
+        ssh.args(["guest", "exec 2>&1; set -e; PATH=$PATH:/inputs;", script]);
+        let mut ssh = spawn_with_output(ssh, output.reopen()?)?;
+        let status = wait::wait_for_exit(&mut ssh)?;
+        let text = read_text(output.path())?;
+        ensure!(status.success(), "$ {script}\n{text}-- {status}");
         Ok(text)
     }
 
@@ -139,7 +134,7 @@ impl Guest {
 
     /// Adds the end of the guest's logs to a failure.
     pub(super) fn explain(&mut self, outcome: Result<()>) -> Result<()> {
-        const LOGS: &str = "set +e; tail -n 30 /run/m?.log; journalctl -n 40 -o cat -u kvorum; dmesg | tail -n 20; true";
+        const LOGS: &str = "set +e; tail -n 30 /run/m?.log 2>/dev/null; journalctl -q -n 40 -o cat -u kvorum; dmesg | tail -n 20; true";
         let Err(error) = outcome else {
             return Ok(());
         };
@@ -203,6 +198,15 @@ impl Drop for Guest {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn spawn_with_output(mut command: Command, output: File) -> Result<Child> {
+    command.stdin(Stdio::null()).stderr(output.try_clone()?);
+    Ok(command.stdout(output).spawn()?)
+}
+
+fn read_text(path: &Path) -> Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(path)?).into_owned())
 }
 
 fn image_file(name: &str) -> PathBuf {

@@ -29,12 +29,8 @@ impl Inputs {
         };
         artifacts::install_tools(artifacts, "package-tools --vm")?;
         let (folder, dist) = (TempDir::new()?, artifacts.join("dist"));
-        let support = Path::new(REPOSITORY).join("xtask/tests/packages/support");
-        fs::copy(
-            support.join("vm/sample-memory"),
-            folder.path().join("sample-memory"),
-        )?;
-        fs::copy(support.join("retry"), folder.path().join("retry"))?;
+        let sampler = format!("{REPOSITORY}/xtask/tests/packages/support/vm/sample-memory");
+        fs::copy(sampler, folder.path().join("sample-memory"))?;
         Ok(Some(Self { folder, dist }))
     }
 

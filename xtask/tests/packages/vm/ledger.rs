@@ -51,9 +51,10 @@ impl Ledger {
 
     /// Counts the acknowledged writes below `prefix` that a member lacks, or has with another value or revision.
     pub(super) fn count_lost(&self, port: u16, prefix: &str) -> Result<usize> {
+        // A load may still be running, and the list need not have its later writes.
+        let writes = self.lock().clone();
         let found = list(port, prefix)?.kvs.into_iter();
         let found = Writes::from_iter(found.map(|it| (it.key, (it.mod_revision, it.value))));
-        let writes = self.lock();
         let expected = writes
             .iter()
             .filter(|it| it.0.starts_with(prefix.as_bytes()));

@@ -13,7 +13,7 @@ use super::ledger;
 use super::wait::wait_until;
 
 /// Three members share one emulated processor, so they get more time than by default.
-const TIMING: &str = "--heartbeat-interval=250 --election-timeout=2500";
+const TIMING: &str = "--heartbeat-interval=500 --election-timeout=5000";
 
 pub(super) struct Members {
     pub(super) guest: Guest,

@@ -20,13 +20,20 @@ use super::stalled_watchers;
 use super::wait::wait_until;
 
 const MIB: u64 = 1 << 20;
-const LIMIT_MIB: u64 = 128;
+/// The lowest limit that a member supports, so that little data is needed to exceed it.
+const LIMIT_MIB: u64 = 64;
 const CGROUP: &str = "/sys/fs/cgroup/system.slice/kvorum.service";
 
+/// The unit's setting for the limit, and whether the host has swap.
+const SETTINGS: [(&str, bool); 3] = [
+    ("MemoryMax", true),
+    ("MemoryHigh", false),
+    ("MemoryMax", false),
+];
 const WATCHERS: usize = 400;
 const CLIENTS: usize = 6;
 /// Together, the clients write and then read more than the limit.
-const VALUES_PER_CLIENT: usize = 46;
+const VALUES_PER_CLIENT: usize = 23;
 const VALUE_BYTES: usize = 512 << 10;
 /// The index has the keys, so long ones fill the memory quickly.
 const LONG_KEY_BYTES: usize = 256 << 10;
@@ -55,19 +62,20 @@ impl Service<'_> {
                 self.invocation()? == first_run,
                 "{name}: the member has died"
             );
-            self.verify_peak(name).and(outcome).context(name)?;
+            outcome.and(self.verify_peak(name)).context(name)?;
         }
         Ok(())
     }
 
     fn start(&self, setting: &str) -> Result<()> {
-        if self.has_swap {
-            self.guest
-                .run("fallocate -l 1G /swap; chmod 600 /swap; mkswap /swap; swapon /swap")?;
-        }
+        self.guest
+            .run("systemctl stop kvorum; rm -rf /var/lib/kvorum/default /run/samples")?;
+        self.guest.run(match self.has_swap {
+            true => "fallocate -l 1G /swap; chmod 600 /swap; mkswap /swap; swapon /swap",
+            false => "swapoff --all",
+        })?;
         self.guest.run(&format!(
-            "echo ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 >>/etc/default/kvorum
-             echo ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379 >>/etc/default/kvorum
+            "printf 'ETCD_%s_CLIENT_URLS=http://0.0.0.0:2379\\n' LISTEN ADVERTISE >/etc/default/kvorum
              printf '[Service]\\n{setting}={LIMIT_MIB}M\\n' | systemctl edit --stdin kvorum
              systemctl start kvorum
              sample-memory </dev/null >>/run/samples 2>/dev/null &"
@@ -94,7 +102,7 @@ impl Service<'_> {
             ensure!(open == WATCHERS, "{open} are open");
             Ok(())
         })?;
-        // The events are three times the limit.
+        // The events are six times the limit.
         for _ in 0..10 {
             wait_until("a put succeeds", || self.put("watched".into(), 100_000))?;
         }
@@ -188,12 +196,11 @@ impl Service<'_> {
         Ok(())
     }
 
+    /// Fails if the sampler has exited.
     fn wait_for_sample(&self) -> Result<()> {
-        let script = format!(
-            "n=$(wc -l </run/samples)
-             while [ -e {CGROUP} ] && [ $(wc -l </run/samples) = $n ] && pgrep sample-memory; do sleep 0.2; done"
-        );
-        self.guest.run(&script).map(drop)
+        let script = "n=$(wc -l </run/samples)
+            while [ $(wc -l </run/samples) = $n ]; do pgrep sample-memory; sleep 0.2; done";
+        self.guest.run(script).map(drop)
     }
 
     fn put(&self, key: String, bytes: usize) -> Result<()> {
@@ -222,32 +229,23 @@ fn for_each_client(client: impl Fn(&str) -> Result<()> + Sync) -> Result<()> {
     })
 }
 
-fn stay_within(setting: &str, has_swap: bool) -> Result<()> {
+#[test]
+fn member_stays_within_memory_max_and_memory_high_also_with_swap() -> Result<()> {
     let Some(inputs) = Inputs::new_or_skip()? else {
         return Ok(());
     };
     let mut guest = Guest::start_with_deb(&inputs)?;
-    let service = Service {
-        guest: &guest,
-        port: guest.ports[0],
-        has_swap,
-        ledger: Ledger::default(),
+    let stay_within = |(setting, has_swap)| {
+        let name = format!("{setting}={LIMIT_MIB}M, swap: {has_swap}");
+        guest.note(&name);
+        let service = Service {
+            guest: &guest,
+            port: guest.ports[0],
+            has_swap,
+            ledger: Ledger::default(),
+        };
+        service.run_all_steps(setting).context(name)
     };
-    let outcome = service.run_all_steps(setting);
+    let outcome = SETTINGS.into_iter().try_for_each(stay_within);
     guest.explain(outcome)
-}
-
-#[test]
-fn member_stays_within_memory_max() -> Result<()> {
-    stay_within("MemoryMax", false)
-}
-
-#[test]
-fn member_stays_within_memory_high() -> Result<()> {
-    stay_within("MemoryHigh", false)
-}
-
-#[test]
-fn member_stays_within_memory_max_with_swap() -> Result<()> {
-    stay_within("MemoryMax", true)
 }

@@ -21,7 +21,7 @@ use super::wait::wait_until;
 
 /// With this, checkpoints are written during the load too.
 const FLAGS: &str = "--snapshot-count=50";
-const WRITES_BEFORE_CUT: usize = 300;
+const WRITES_BEFORE_CUT: usize = 150;
 
 // A phase makes more flushes than this after its first value, on both file systems.
 const TAKEOVER_FLUSHES: u64 = 10;
@@ -90,8 +90,10 @@ impl Scenario {
         self.members.start(&self.members.all())?;
         self.wait_for_stalls(self.victims.len())?;
         self.cut_power("the takeover", None)?;
-        self.require_unfinished("test -s $disk/data/member/snap/db")?;
-        self.restart_and_verify()
+        let etcd_database_is_there = "test -s $disk/data/member/snap/db";
+        self.require_unfinished(etcd_database_is_there)?;
+        self.restart_and_verify()?;
+        self.wait_until_finished(etcd_database_is_there)
     }
 
     fn cut_during_load(&mut self) -> Result<()> {
@@ -117,9 +119,13 @@ impl Scenario {
         self.wait_for_stalls(self.victims.len())?;
         self.cut_power("the compaction", Some(load))?;
         let history = char::from(HISTORY_FILLER).to_string().repeat(64);
-        self.require_unfinished(&format!("grep -qF {history} $disk/data/member/state/*.seg"))?;
+        let history_is_there = format!("grep -qF {history} $disk/data/member/state/*.seg");
+        self.require_unfinished(&history_is_there)?;
         self.restart_and_verify()?;
-        self.verify_compacted(revision)
+        self.verify_compacted(revision)?;
+        // Only a checkpoint removes the merged segments.
+        let _load = Load::start(&self.ledger, self.members.ports());
+        self.wait_until_finished(&history_is_there)
     }
 
     fn cut_during_restore(&mut self) -> Result<()> {
@@ -132,8 +138,10 @@ impl Scenario {
         self.members.start(&self.members.all())?;
         self.wait_for_stalls(self.victims.len())?;
         self.cut_power("the restore", None)?;
-        self.require_unfinished(r#"grep -F '"progress":[' $disk/data/member/restores"#)?;
+        let restore_is_pending = r#"grep -qF '"progress":[' $disk/data/member/restores"#;
+        self.require_unfinished(restore_is_pending)?;
         self.restart_and_verify()?;
+        self.wait_until_finished(restore_is_pending)?;
         for &port in self.members.ports() {
             let later_keys = ledger::list(port, "/load/")?.count;
             ensure!(later_keys == 0, "{later_keys} keys outlasted the restore");
@@ -165,7 +173,7 @@ impl Scenario {
     /// Makes each victim's disk stall at one of the first `flushes` after it has been sent a value full of `marker`.
     fn stall_after(&mut self, marker: u8, flushes: u64) {
         for &victim in &self.victims {
-            let flushes = if std::env::var_os("TMP_LAST").is_some() { flushes - 1 } else { self.rng.random_below(flushes) };
+            let flushes = self.rng.random_below(flushes);
             self.members.disks[victim].set_mode(Mode::Watching { marker, flushes });
         }
     }
@@ -191,6 +199,14 @@ impl Scenario {
     fn require_unfinished(&self, proof: &str) -> Result<()> {
         let outcome = self.members.run_for(&self.victims, proof);
         outcome.context("the phase had ended before the power cut")
+    }
+
+    /// This also shows that `proof` tells an unfinished phase from a finished one.
+    fn wait_until_finished(&self, proof: &str) -> Result<()> {
+        let script = format!("if {proof}; then exit 1; fi");
+        wait_until("the phase has ended", || {
+            self.members.run_for(&self.victims, &script)
+        })
     }
 
     fn restart_and_verify(&self) -> Result<()> {
