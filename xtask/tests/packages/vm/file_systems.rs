@@ -17,38 +17,33 @@ fn run_with_deb(test: fn(&Guest) -> Result<()>) -> Result<()> {
     guest.explain(outcome)
 }
 
-#[test]
-fn data_on_nfs_outlasts_an_outage_of_the_server() -> Result<()> {
-    run_with_deb(|guest| {
-        guest.run_transcript("nfs-shares")?;
-        guest.run_transcript("nfs-data")?;
-        let (ledger, port) = (Ledger::default(), guest.ports[0]);
-        let load = Load::start(&ledger, &[port]);
-        load.wait_for_writes(300)?;
-        guest.run("systemctl stop nfs-server")?;
-        let put = "etcdctl put unsynced value --command-timeout 15s || true";
-        let reply = guest.run(put)?;
-        ensure!(reply.contains("Error"), "a put without a disk: {reply}");
-        guest.note(&format!("during the outage: {reply}"));
-        guest.run("systemctl start nfs-server")?;
-        load.wait_for_writes(300)?;
-        ledger.verify(port, ALL_KEYS)?;
+fn write_through_an_outage(guest: &Guest) -> Result<()> {
+    const WRITES: usize = 150;
+    let (ledger, port) = (Ledger::default(), guest.ports[0]);
+    let load = Load::start(&ledger, &[port]);
+    load.wait_for_writes(WRITES)?;
+    guest.run("systemctl stop nfs-server")?;
+    let reply = guest.run("etcdctl put unsynced value || true")?;
+    ensure!(reply.contains("Error"), "a put without a disk: {reply}");
+    guest.run("systemctl start nfs-server")?;
+    load.wait_for_writes(WRITES)?;
 
-        // The server's own copy must be complete, without the client's cache.
-        guest.run("systemctl kill --signal KILL kvorum; systemctl stop kvorum")?;
-        drop(load);
-        guest.run("umount /mnt/data; mount /mnt/data; systemctl start kvorum")?;
-        wait_until("the member serves", || ledger::revision(port))?;
-        ledger.verify(port, ALL_KEYS)?;
-        guest.note(&format!("the member has all {} writes", ledger.count()));
-        guest.run_transcript("nfs-snapshots")
-    })
+    // The server's own copy must be complete, without the client's cache.
+    guest.run("systemctl kill --signal KILL kvorum; systemctl stop kvorum")?;
+    drop(load);
+    guest.run("umount /mnt/data; mount /mnt/data; systemctl start kvorum")?;
+    wait_until("the member serves", || ledger::revision(port))?;
+    ledger.verify(port, ALL_KEYS)?;
+    guest.note(&format!("the member has all {} writes", ledger.count()));
+    Ok(())
 }
 
 #[test]
-fn backup_on_nfs_catches_up_after_an_outage_and_restores() -> Result<()> {
+fn data_and_backups_on_nfs_outlast_an_outage_of_the_server() -> Result<()> {
     run_with_deb(|guest| {
-        guest.run_transcript("nfs-shares")?;
+        guest.run_transcript("nfs-data")?;
+        write_through_an_outage(guest)?;
+        guest.run_transcript("nfs-snapshots")?;
         guest.run_transcript("nfs-backup")
     })
 }

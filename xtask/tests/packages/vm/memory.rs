@@ -38,6 +38,8 @@ const VALUE_BYTES: usize = 512 << 10;
 /// The index has the keys, so long ones fill the memory quickly.
 const LONG_KEY_BYTES: usize = 256 << 10;
 
+type Step<T> = fn(&T) -> Result<()>;
+
 struct Service<'a> {
     guest: &'a Guest,
     port: u16,
@@ -49,7 +51,7 @@ impl Service<'_> {
     fn run_all_steps(&self, setting: &str) -> Result<()> {
         self.start(setting)?;
         let first_run = self.invocation()?;
-        let steps: [(&str, fn(&Self) -> _); 5] = [
+        let steps: [(&str, Step<Self>); 5] = [
             ("watchers that stop reading", Self::stall_watchers),
             ("heavy writes", Self::write_values),
             ("large reads", Self::read_values),
