@@ -146,9 +146,10 @@ impl Service<'_> {
 
     fn fill_memory(&self) -> Result<()> {
         for number in 0..2 * LIMIT_MIB * MIB / LONG_KEY_BYTES as u64 {
-            if self.has_swap && number % 32 == 0 {
+            if self.has_swap && number % 8 == 0 {
                 // As on a host that is short of memory. The write fails if the kernel finds less than this to move.
-                let reclaim = format!("echo 32M swappiness=200 >{CGROUP}/memory.reclaim || true");
+                let reclaim =
+                    format!("echo {LIMIT_MIB}M swappiness=200 >{CGROUP}/memory.reclaim || true");
                 self.guest.run(&reclaim)?;
             }
             let key = format!("long/{number}/{}", "k".repeat(LONG_KEY_BYTES));
