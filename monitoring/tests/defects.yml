@@ -13,6 +13,6 @@ tests:
         alertname: KvorumDataDefect
         exp_alerts:
           - exp_labels: { instance: m1, severity: critical }
-            exp_annotations: { summary: m1 has data that is damaged, outdated or misplaced, or differs from a peer's; run etcdctl doctor. }
+            exp_annotations: { summary: "m1 has data that is damaged, outdated or misplaced, or differs from a peer's; run etcdctl doctor." }
           - exp_labels: { instance: m2, severity: critical }
-            exp_annotations: { summary: m2 has data that is damaged, outdated or misplaced, or differs from a peer's; run etcdctl doctor. }
+            exp_annotations: { summary: "m2 has data that is damaged, outdated or misplaced, or differs from a peer's; run etcdctl doctor." }

@@ -228,8 +228,8 @@ fn background_scrub_detects_corrupt_segment() {
     }
 }
 
-#[test]
-fn reading_corrupt_value_stops_the_server() {
+/// Returns a stopped server, and the segment in which the value of its first key is damaged.
+fn damage_first_value() -> (SingleMemberServer, PathBuf) {
     warnings::allow(causes::DAMAGE);
     // A single checkpoint leaves nothing to merge, so only the requests read the value.
     let flags = ["--snapshot-count=60", FLAGS[1], "--kvorum-scrub-pause=0"];
@@ -245,6 +245,12 @@ fn reading_corrupt_value_stops_the_server() {
     let bytes = fs::read(&segment).expect("a segment");
     let value = bytes.windows(9).position(|window| window == b"vvvvvvvvv");
     assert!(flip_bit(&segment, value.expect("a value")));
+    (server, segment)
+}
+
+#[test]
+fn reading_corrupt_value_stops_the_server() {
+    let (mut server, segment) = damage_first_value();
     // The list starts with a value so large that it reads the corrupt one only while sending.
     for (key, range_end) in [("key-0.", ""), ("a", "z")] {
         server.restart();
@@ -274,19 +280,7 @@ fn reading_corrupt_value_stops_the_server() {
 /// Such an entry stops the member at every start, and no tool could read its other keys.
 #[test]
 fn intact_keys_can_be_read_behind_an_entry_that_needs_a_damaged_value() {
-    warnings::allow(causes::DAMAGE);
-    let flags = ["--snapshot-count=60", FLAGS[1], "--kvorum-scrub-pause=0"];
-    let mut server =
-        SingleMemberServer::start(ServerUnderTest::Kvorum, &flags).expect("Kvorum is built");
-    put_keys(&server, 100);
-    wait_until("checkpoint", || {
-        !state_files_with_suffix(&server, "manifest").is_empty()
-    });
-    server.kill();
-    let segment = segments_in_manifest(&server).remove(0);
-    let bytes = fs::read(&segment).expect("a segment");
-    let value = bytes.windows(9).position(|window| window == b"vvvvvvvvv");
-    assert!(flip_bit(&segment, value.expect("a value")));
+    let (mut server, _) = damage_first_value();
     server.restart();
     let keep_value = PutRequest {
         key: "key-0.".into(),

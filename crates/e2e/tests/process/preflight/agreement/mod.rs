@@ -1,7 +1,7 @@
 //! `--kvorum-check` and the start agree on random directories and settings.
 //!
-//! The check succeeds exactly if the start then runs the member or waits for peers. It changes no file, and its
-//! `next start:` lines name the steps that the start logs.
+//! The check succeeds exactly if the start then runs the member or waits for peers, unless that member keeps
+//! a known defect. It changes no file, and its `next start:` lines name the steps that the start logs.
 
 mod case;
 mod templates;
@@ -27,6 +27,7 @@ const THREADS: usize = 4;
 const LAUNCHED: &str = "now serving peer/client/metrics";
 const APPLIES: &str = "asking to join the cluster";
 const WAITS_TO_RESTORE: &str = "waiting to restore the cluster";
+const KEEPS_DEFECT: &str = "the member would start without a repair";
 /// No peer can end this wait for a restore, so the check counts it as a refusal.
 const BLOCKED: &str = "this member has no data, and none of the members in its settings runs";
 
@@ -120,6 +121,11 @@ fn run_case(seed: u64, templates: &Templates) -> Result<(), String> {
         _ if has_changed_files => Some("the check has changed a file".to_owned()),
         (true, true) => compare_steps(&report, &log),
         (true, false) => Some("only the start refuses".to_owned()),
+        // The others may need the vote of such a member, but the operator has to act.
+        (false, true) if report.contains(KEEPS_DEFECT) && report.ends_with("1 problem found\n") => {
+            let is_kept = log.contains("starting without a repair");
+            (!is_kept).then(|| "only the check finds a defect".to_owned())
+        }
         (false, true) => Some("only the check refuses".to_owned()),
         (false, false) => None,
     };
