@@ -171,7 +171,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "kvorum-v2",
         ],
     ),
-    ("kvorum-findings", &["kvorum-proto"]),
+    ("kvorum-findings", &["kvorum-member", "kvorum-proto"]),
     (
         "kvorum-dashboard",
         &[

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_insight::AuditedCall;
-use kvorum_member::serving::{Refusal, Subject};
 use kvorum_runtime::MemberHandle;
 use kvorum_transport::{
     CallContext, Code, InProcessCaller, Metadata, ReadinessGate, Status, browser, gzip,
@@ -218,7 +217,7 @@ impl DashboardRouter {
         mut viewer: DashboardUserContext,
     ) -> Result<Value, Status> {
         let is_current = viewer.refresh_read_view_with_quorum_check().await?;
-        if self.member.may_serve(Subject::OwnCopy) == Err(Refusal::Diverged) {
+        if self.member.condition().has_diverged() {
             return Err(Status::new(
                 Code::Unavailable,
                 "this member's data has diverged from the majority; open another member's \

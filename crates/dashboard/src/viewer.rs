@@ -77,7 +77,7 @@ impl DashboardUserContext {
 
     /// Applies the same access check as `MemberList` and `LeaseTimeToLive`.
     pub(crate) fn check_identified(&self) -> Result<(), Status> {
-        if self.member.refuses_as_learner() && !self.member.is_on_trial() {
+        if self.member.condition().refuses_as_learner() && !self.member.is_on_trial() {
             return Err(to_dashboard_status(RequestError::NotSupportedForLearner));
         }
         self.check_access(|it| it.check_identified())

@@ -164,7 +164,7 @@ async fn ship_until_flushed(
 ) {
     loop {
         // A wrong state must not become the newest backup. The age keeps growing, which raises the alert.
-        while !member.has_diverged()
+        while !member.condition().has_diverged()
             && let Some(action) = shared.with_shipper(Shipper::poll)
         {
             tasks.spawn(actions::run_action(

@@ -233,7 +233,7 @@ impl ClientFacingServer {
 
     /// Starts serving gRPC and the v2 API.
     pub(crate) fn start_serving_grpc_and_v2(&self) {
-        crate::diversion::open_gate(self.gate.clone(), self.member.clone());
+        crate::diversion::open_gate(self.gate.clone(), &self.member);
         if let Some(v2) = &self.v2 {
             tokio::spawn(Arc::clone(v2).run_background_tasks());
         }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use kvorum_member::condition::Trouble;
 use serde::{Deserialize, Serialize};
 
-use crate::report::{AsideCause, HexMemberId, MemberStatusReport, VersionReport};
+use crate::report::{HexMemberId, MemberStatusReport, VersionReport};
 use crate::upkeep::TrialScore;
 use crate::{BackupState, Upkeep};
 
@@ -271,7 +272,7 @@ impl MemberFacts {
         self.live.as_ref().is_some_and(|it| it.leader.is_some())
     }
 
-    pub(crate) fn stepped_aside(&self) -> Option<AsideCause> {
+    pub(crate) fn stepped_aside(&self) -> Option<Trouble> {
         self.live.as_ref()?.stepped_aside
     }
 

@@ -278,7 +278,8 @@ mod tests {
     use super::{
         ClusterFacts, EndpointFacts, Health, HexMemberId, MemberFacts, MemberId, Overview,
     };
-    use crate::report::{AsideCause, MemberStatusReport};
+    use crate::report::MemberStatusReport;
+    use kvorum_member::condition::Trouble;
 
     fn id(number: u64) -> HexMemberId {
         HexMemberId(MemberId(number))
@@ -346,7 +347,7 @@ mod tests {
             [1, 2, 3].map(|it| Overview::new(cluster, None).check_stop(id(it)).is_ok())
         };
         assert_eq!(may_stop(&cluster), [true; 3]);
-        live(&mut cluster, 2).stepped_aside = Some(AsideCause::FullDisk);
+        live(&mut cluster, 2).stepped_aside = Some(Trouble::FullDisk);
         assert_eq!(may_stop(&cluster), [false, false, true]);
     }
 
@@ -444,7 +445,7 @@ mod tests {
                 only_itself,
             ),
             (
-                |it| live(it, 1).stepped_aside = Some(AsideCause::FullMemory),
+                |it| live(it, 1).stepped_aside = Some(Trouble::FullMemory),
                 Health::FullMemory,
                 only_itself,
             ),

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use kvorum_member::condition::Trouble;
 use kvorum_proto::ids::MemberId;
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +63,7 @@ pub struct MemberStatusReport {
     /// Whether writes that add data wait for a voter whose memory is full.
     pub is_held_for_memory: bool,
     /// Why the member refuses its clients and falls behind, if it does.
-    pub stepped_aside: Option<AsideCause>,
+    pub stepped_aside: Option<Trouble>,
     pub heartbeat_interval: f32,
     pub election_timeout: f32,
     pub requests_per_second: f32,
@@ -74,15 +75,6 @@ pub struct MemberStatusReport {
     pub upkeep: Option<Upkeep>,
     /// Whether `--auto-compaction-retention` is set.
     pub compacts_automatically: bool,
-}
-
-/// Why a member has stepped aside. The names are those of the metric `kvorum_stepped_aside`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum AsideCause {
-    HungDisk,
-    FullDisk,
-    FullMemory,
 }
 
 impl MemberStatusReport {

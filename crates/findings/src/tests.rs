@@ -1,10 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvorum_member::condition::Trouble;
 use kvorum_proto::ids::MemberId;
 
 use crate::report::{
-    AsideCause, FollowerLatencyReport, HexMemberId, LeaderChangeReport, MemberStatusReport,
-    VersionReport,
+    FollowerLatencyReport, HexMemberId, LeaderChangeReport, MemberStatusReport, VersionReport,
 };
 use crate::{
     CHECKS, ClusterFacts, ContactFailure, EndpointFacts, FailureReason, MemberFacts, MetricsPage,
@@ -197,13 +197,13 @@ const CASES: &[Case] = &[
     (|c| c.corrupt = vec![id(1), id(9)], "Fail The data of m1 differ from the others'. Fail The members' data differ."),
     (|c| { c.no_space.push(id(0)); live(c, 0).space.size = 1e9; }, "Fail No space: writes are refused."),
     (|c| live(c, 1).is_disk_stalled = true, "Fail The disk of m1 has stalled."),
-    (|c| live(c, 1).stepped_aside = Some(AsideCause::HungDisk), "Fail The disk of m1 has stalled. It has stepped aside, and serves no clients."),
-    (|c| { live(c, 1).stepped_aside = Some(AsideCause::FullDisk); live(c, 1).space.disk_free = 0.0; live(c, 0).lags.insert(id(1), 60.0); },
+    (|c| live(c, 1).stepped_aside = Some(Trouble::HungDisk), "Fail The disk of m1 has stalled. It has stepped aside, and serves no clients."),
+    (|c| { live(c, 1).stepped_aside = Some(Trouble::FullDisk); live(c, 1).space.disk_free = 0.0; live(c, 0).lags.insert(id(1), 60.0); },
         "Fail The disk of m1 is full: it has stepped aside, and serves no clients."),
-    (|c| live(c, 1).stepped_aside = Some(AsideCause::FullMemory), "Fail m1 is out of memory: it has stepped aside, and serves no clients."),
-    (|c| { live(c, 1).stepped_aside = Some(AsideCause::FullDisk); live(c, 0).silences.insert(id(1), 9.0); },
+    (|c| live(c, 1).stepped_aside = Some(Trouble::FullMemory), "Fail m1 is out of memory: it has stepped aside, and serves no clients."),
+    (|c| { live(c, 1).stepped_aside = Some(Trouble::FullDisk); live(c, 0).silences.insert(id(1), 9.0); },
         "Fail The disk of m1 is full: it has stepped aside, and serves no clients."),
-    (|c| { live(c, 1).stepped_aside = Some(AsideCause::FullDisk); silence(c, 2, 9.0); },
+    (|c| { live(c, 1).stepped_aside = Some(Trouble::FullDisk); silence(c, 2, 9.0); },
         "Fail No quorum: 1 of 3 voters take part, 2 needed. Requests fail. Fail The disk of m1 is full: it has stepped aside, and serves no clients. Fail m2 is unreachable."),
     (|c| live(c, 1).is_disk_full = true, "Fail The disk of m1 is full: it refuses writes that add data."),
     (|c| cut(c, &[(1, 2), (2, 1)]), "Fail m1 cannot reach m2. Fail m2 cannot reach m1."),

@@ -67,8 +67,9 @@ use kvorum_storage::wal::{self, AppendTicket, JobId};
 
 use crate::apply::{self, Apply};
 use crate::checkpoint::{self, Checkpointer};
+use crate::condition::Condition;
 use crate::consensus::{
-    self, Consensus, InitialMember, PeerProgress, Proposal, RaftRestoreError, RaftStatus, Standing,
+    self, Consensus, InitialMember, PeerProgress, Proposal, RaftRestoreError, RaftStatus,
 };
 use crate::history::HistoryStamp;
 use crate::lease::{self, LeaseDeadlines};
@@ -432,7 +433,8 @@ impl Core {
                 }
                 return self.route_wal_outputs();
             }
-            CoreInput::Diverged => return self.consensus.mark_diverged(),
+            CoreInput::Compared(data) => return self.consensus.data = data,
+            CoreInput::Joining(is_joining) => return self.consensus.is_joining = is_joining,
             CoreInput::Flush => return self.queues.flush = true,
             CoreInput::KeepAlive { token, id } => {
                 return self
@@ -589,9 +591,17 @@ impl Core {
         self.consensus.status()
     }
 
-    /// Whether this member and its peers keep up.
-    pub fn standing(&self) -> Standing {
-        self.consensus.standing()
+    /// The member's condition. Its role is that of the applied state, so it changes before any reply that shows the change.
+    pub fn condition(&self) -> Condition {
+        let membership = &self.apply.cluster().membership;
+        let own = membership.member(self.apply.local_identity().member);
+        self.consensus
+            .condition_with_vote(own.is_some_and(|it| !it.is_learner))
+    }
+
+    /// Consensus, for questions about the peers.
+    pub fn consensus(&self) -> &Consensus {
+        &self.consensus
     }
 
     /// Replication progress by ascending member ID; empty unless this member is the leader.

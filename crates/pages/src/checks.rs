@@ -73,7 +73,9 @@ impl HealthCheckKind {
             Self::DataCorruption if source.alarms().contains(&ActiveAlarm::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
-            Self::NonLearner if source.is_learner() => Err("not supported for learner".to_owned()),
+            Self::NonLearner if source.condition().refuses_as_learner() => {
+                Err("not supported for learner".to_owned())
+            }
             Self::DataCorruption | Self::NonLearner => Ok(()),
             Self::SerializableRead => run_probe_read(source, ProbeConsistency::Serializable).await,
             // A check of its own would change the list that etcd prints.

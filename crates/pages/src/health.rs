@@ -4,7 +4,7 @@
 
 use crate::health_source::{ActiveAlarm, HealthSource, ProbeConsistency, run_probe_read};
 use crate::query;
-use kvorum_member::consensus::Trouble;
+use kvorum_member::condition::Trouble;
 use kvorum_metrics::Metrics;
 use kvorum_transport::HttpResponse;
 use kvorum_transport::http_responses;
@@ -43,32 +43,14 @@ async fn check_health(
     if let Some(alarm) = source.alarms().into_iter().find(|it| !is_excluded(*it)) {
         return Err(format!("ALARM {}", alarm.name()));
     }
-    if !serializable && !source.has_leader() {
-        return Err("RAFT NO LEADER".to_owned());
-    }
-    let forgives_fullness = is_excluded(ActiveAlarm::NoSpace);
-    let read = match source.trouble() {
+    let read = match source.condition().health() {
         _ if serializable => ProbeConsistency::Serializable,
-        None if source.are_commits_stalled() => {
-            return Err("no quorum stores new writes; check the peers and their disks".to_owned());
-        }
-        None => ProbeConsistency::Linearizable,
-        // etcd's read waits for the disk. Ours would pass as long as no committed entry waits.
-        Some(Trouble::HungDisk) => {
-            return Err("RANGE ERROR:the disk of this member has stalled".to_owned());
-        }
+        Ok(()) => ProbeConsistency::Linearizable,
         // This is a liveness probe, and a restart frees nothing. A member that has stepped aside refuses linearizable reads.
-        Some(_) if forgives_fullness => ProbeConsistency::Serializable,
-        Some(Trouble::FullDisk) => {
-            return Err(
-                "the disk of this member, or of one that the quorum needs, is full".to_owned(),
-            );
+        Err(Trouble::FullDisk | Trouble::FullMemory) if is_excluded(ActiveAlarm::NoSpace) => {
+            ProbeConsistency::Serializable
         }
-        Some(Trouble::FullMemory) => {
-            return Err(
-                "the memory of this member, or of one that writes wait for, is full".to_owned(),
-            );
-        }
+        Err(trouble) => return Err(trouble.to_string()),
     };
     let outcome = run_probe_read(source, read).await;
     outcome.map_err(|error| format!("RANGE ERROR:{error}"))

@@ -1,6 +1,6 @@
 //! The member status that the HTTP handlers depend on.
 
-use kvorum_member::consensus::Trouble;
+use kvorum_member::condition::Condition;
 use tokio::sync::oneshot;
 
 /// An alarm as `/health` names it.
@@ -70,21 +70,8 @@ pub trait HealthSource: Send + Sync + 'static {
     /// Active alarms of the whole cluster.
     fn alarms(&self) -> Vec<ActiveAlarm>;
 
-    /// Whether writes have long waited for a quorum, which may still confirm reads.
-    fn are_commits_stalled(&self) -> bool {
-        false
-    }
-
-    /// Why this member cannot take writes, apart from alarms and the quorum.
-    fn trouble(&self) -> Option<Trouble> {
-        None
-    }
-
-    /// Whether a leader is known.
-    fn has_leader(&self) -> bool;
-
-    /// Whether this member is a learner that does not serve as a read replica.
-    fn is_learner(&self) -> bool;
+    /// The member's condition.
+    fn condition(&self) -> Condition;
 
     /// Reads one key and reports the result to `done`. The member's request timeout applies.
     fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender);

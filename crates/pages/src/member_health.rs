@@ -1,6 +1,7 @@
 //! Provides the running member's status to the health checks.
 
-use kvorum_member::consensus::{DiskCondition, RaftRole, Trouble};
+use kvorum_member::condition::{Condition, Disk};
+use kvorum_member::consensus::RaftRole;
 use kvorum_member::core::Core;
 use kvorum_mvcc::Interval;
 use kvorum_proto::etcdserverpb::AlarmType;
@@ -32,33 +33,17 @@ impl HealthSource for MemberHealthSource {
                 _ => ActiveAlarm::Unknown,
             });
         // A diverged member stays unhealthy when the alarm is disarmed.
-        let diverged = self.0.has_diverged().then_some(ActiveAlarm::Corrupt);
+        let diverged = self
+            .0
+            .condition()
+            .has_diverged()
+            .then_some(ActiveAlarm::Corrupt);
         named.chain(diverged).collect()
     }
 
-    fn trouble(&self) -> Option<Trouble> {
-        let standing = self.0.standing();
-        match standing.trouble {
-            // A hung disk comes first, because liveness probes forgive the others.
-            _ if self.0.disk_condition() >= DiskCondition::Stalled => Some(Trouble::HungDisk),
-            None if self.0.is_disk_low() || standing.held_for_disk_of.is_some() => {
-                Some(Trouble::FullDisk)
-            }
-            None => standing.held_for_memory_of.map(|_| Trouble::FullMemory),
-            cause => cause,
-        }
-    }
-
-    fn are_commits_stalled(&self) -> bool {
-        self.0.standing().are_commits_stalled
-    }
-
-    fn has_leader(&self) -> bool {
-        self.0.has_leader()
-    }
-
-    fn is_learner(&self) -> bool {
-        self.0.refuses_as_learner()
+    fn condition(&self) -> Condition {
+        self.0.notice_blocked_write();
+        self.0.condition()
     }
 
     fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {
@@ -77,7 +62,7 @@ impl HealthSource for MemberHealthSource {
         };
         match read {
             ProbeConsistency::Serializable => done.send(read_key()),
-            ProbeConsistency::Linearizable if self.0.disk_condition() >= DiskCondition::Behind => {
+            ProbeConsistency::Linearizable if self.0.condition().disk >= Disk::Behind => {
                 done.send(Err("the disk of this member has stalled".to_owned()));
             }
             ProbeConsistency::Linearizable => self.0.probe_read_index(move |confirmed| {

@@ -6,14 +6,14 @@ use crate::{
     ActiveAlarm, HealthSource, HttpOptions, HttpPortKind, ProbeConsistency, ProbeResultSender,
     StatusPagesHandler,
 };
-use kvorum_member::consensus::Trouble;
+use kvorum_member::condition::{Condition, Disk, Quorum, Role, Supply};
 use kvorum_metrics::Metrics;
 use kvorum_transport::{HttpRequest, HttpResponse, PageHandler};
 
 /// A mock member that is healthy by default.
 struct FakeMember {
     alarms: Vec<ActiveAlarm>,
-    trouble: Option<Trouble>,
+    condition: Condition,
     leader: bool,
     learner: bool,
     linearizable: Result<(), &'static str>,
@@ -25,7 +25,7 @@ impl Default for FakeMember {
     fn default() -> Self {
         Self {
             alarms: Vec::new(),
-            trouble: None,
+            condition: Condition::default(),
             leader: true,
             learner: false,
             linearizable: Ok(()),
@@ -40,16 +40,20 @@ impl HealthSource for FakeMember {
         self.alarms.clone()
     }
 
-    fn trouble(&self) -> Option<Trouble> {
-        self.trouble
-    }
-
-    fn has_leader(&self) -> bool {
-        self.leader
-    }
-
-    fn is_learner(&self) -> bool {
-        self.learner
+    fn condition(&self) -> Condition {
+        Condition {
+            role: if self.learner {
+                Role::Learner
+            } else {
+                Role::Voter
+            },
+            quorum: if self.leader {
+                Quorum::Working
+            } else {
+                Quorum::Lost
+            },
+            ..self.condition
+        }
     }
 
     fn start_probe_read(&self, read: ProbeConsistency, done: ProbeResultSender) {
@@ -151,25 +155,34 @@ fn unhealthy_body(reason: &str) -> String {
 
 #[test]
 fn member_in_trouble_is_unhealthy_but_alive() {
-    for (trouble, reason, without_nospace) in [
+    for (condition, reason, without_nospace) in [
         (
-            Trouble::HungDisk,
+            Condition {
+                disk: Disk::Stalled,
+                ..Condition::default()
+            },
             "RANGE ERROR:the disk of this member has stalled",
             503,
         ),
         (
-            Trouble::FullDisk,
+            Condition {
+                space: Supply::Aside,
+                ..Condition::default()
+            },
             "the disk of this member, or of one that the quorum needs, is full",
             200,
         ),
         (
-            Trouble::FullMemory,
+            Condition {
+                memory: Supply::PeerNeeded,
+                ..Condition::default()
+            },
             "the memory of this member, or of one that writes wait for, is full",
             200,
         ),
     ] {
         let member = || FakeMember {
-            trouble: Some(trouble),
+            condition,
             linearizable: Err("there is no connection available"),
             ..FakeMember::default()
         };
@@ -177,7 +190,7 @@ fn member_in_trouble_is_unhealthy_but_alive() {
         assert_response(member(), "GET /health?serializable=true", 200, HEALTHY);
         assert_response(member(), "GET /livez", 200, "ok\n");
         let reply = send_request(member(), &CLIENT, "GET /health?exclude=NOSPACE");
-        assert_eq!(reply.status, without_nospace, "{trouble:?}");
+        assert_eq!(reply.status, without_nospace, "{condition:?}");
     }
 }
 

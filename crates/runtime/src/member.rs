@@ -11,10 +11,11 @@ mod reads;
 pub(crate) mod request_ids;
 
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvorum_member::condition::Supply;
 use kvorum_member::consensus::RaftStatus;
 use kvorum_member::core::{self, Core};
 use kvorum_member::quota::Quota;
@@ -84,20 +85,16 @@ struct MemberHandleInner {
     forwarding_failures: ForwardingFailures,
     settings: MemberSettings,
     request_ids: RequestIdGenerator,
-    /// Whether the disk has no space for more data.
-    is_disk_low: AtomicBool,
     missing_disk_bytes: AtomicU64,
     was_disk_low: AtomicBool,
     is_disk_filling: AtomicBool,
     /// Signals a write to a store from which history should give way.
     nearly_full: Notify,
     prefix_quotas: SharedPrefixQuotas,
-    diverged: AtomicBool,
     has_dispute: AtomicBool,
     /// The peers that have another hash, while no majority confirms this member's.
     disputing_peers: kvorum_threads::Mutex<Vec<MemberId>>,
     trial_mismatch: OnceLock<i64>,
-    is_joining: AtomicBool,
     state_sender: Arc<Semaphore>,
     memory: MemoryGate,
     hash_threads: Arc<Semaphore>,
@@ -131,17 +128,14 @@ impl MemberHandle {
             forwarding_failures: ForwardingFailures::default(),
             settings,
             request_ids,
-            is_disk_low: AtomicBool::new(false),
             missing_disk_bytes: AtomicU64::new(0),
             was_disk_low: AtomicBool::new(false),
             is_disk_filling: AtomicBool::new(false),
             nearly_full: Notify::new(),
             prefix_quotas: SharedPrefixQuotas::default(),
-            diverged: AtomicBool::new(false),
             has_dispute: AtomicBool::new(false),
             disputing_peers: kvorum_threads::Mutex::default(),
             trial_mismatch: OnceLock::new(),
-            is_joining: AtomicBool::new(false),
             state_sender: Arc::new(Semaphore::new(1)),
             memory,
             hash_threads: Arc::new(Semaphore::new(background::CONCURRENT_HASHES_MAX)),
@@ -175,7 +169,7 @@ impl MemberHandle {
     /// Whether the disk has no space for more data.
     #[must_use]
     pub fn is_disk_low(&self) -> bool {
-        self.0.is_disk_low.load(Ordering::Relaxed)
+        self.condition().space >= Supply::Full
     }
 
     /// Whether the member is shutting down.
@@ -186,7 +180,7 @@ impl MemberHandle {
 
     /// Records whether the member has added itself to the cluster, and may still wait for its vote.
     pub fn set_joining(&self, is_joining: bool) {
-        self.0.is_joining.store(is_joining, Ordering::Relaxed);
+        self.send_core_input(core::CoreInput::Joining(is_joining));
     }
 
     /// Records the execution time of a range or read-only transaction.

@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use kvorum_config::Config;
-use kvorum_member::consensus::{Resource, Shortage, Trouble};
+use kvorum_member::condition::{Resource, Trouble};
+use kvorum_member::consensus::Shortage;
 use kvorum_member::core::CoreInput;
 use tracing::{info, warn};
 
@@ -139,7 +140,7 @@ impl MemoryMonitor {
         let since = self.refuses_all_since.unwrap_or(now);
         self.refuses_all_since = (plan.write_bytes_max(needed_bytes) == 0).then_some(since);
         let refused_for = self.refuses_all_since.map_or(Duration::ZERO, |it| now - it);
-        let is_aside = self.member.stepped_aside() == Some(Trouble::FullMemory);
+        let is_aside = self.member.condition().aside() == Some(Trouble::FullMemory);
         let shortage = plan.shortage(needed_bytes, refused_for, is_aside);
         if std::mem::replace(&mut self.shortage, shortage) != shortage {
             let input = CoreInput::Shortage(Resource::Memory, shortage);
@@ -185,15 +186,6 @@ impl MemoryMonitor {
                 limit_bytes = plan.limit_bytes,
                 remedy = "delete keys and compact, or give the member more memory (--kvorum-memory-limit)",
                 "memory is near its limit; writes that add data may wait or be refused"
-            );
-        } else if let Some(peer) = self.member.standing().held_for_memory_of
-            && now >= self.next_warning
-        {
-            self.next_warning = now + WARNING_INTERVAL;
-            warn!(
-                remote_peer_id = %peer,
-                remedy = "delete keys and compact, or give that member more memory",
-                "a peer's memory is full, and the quorum needs it; writes that add data may wait or be refused"
             );
         }
     }

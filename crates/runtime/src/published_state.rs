@@ -3,6 +3,7 @@
 //! The core thread writes it after each step of the state machines. Connections, peers and background threads read it
 //! without taking a lock, so a range never waits for a put.
 
+mod condition;
 mod history;
 mod responses;
 
@@ -10,11 +11,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::ArcSwap;
 use kvorum_auth::Authenticator;
 use kvorum_insight::Insight;
 use kvorum_member::apply::{ApplyResponse, ReadView};
-use kvorum_member::consensus::{DiskCondition, Leadership, ReplicaState, Standing, Trouble};
+use kvorum_member::condition::Condition;
+use kvorum_member::consensus::Leadership;
 use kvorum_member::history::HistoryStamp;
 use kvorum_member::stop::StopCause;
 use kvorum_mvcc::View;
@@ -44,24 +46,21 @@ pub struct PublishedState {
     view: ArcSwap<ReadView>,
     /// Bytes in use as of `view`, for quota checks.
     stored_bytes: AtomicU64,
-    /// Whether this member is a learner, as of `view`.
-    is_learner: AtomicBool,
     /// Term and leader as of the last step of consensus.
     term: AtomicU64,
     leader: AtomicU64,
     /// Wakes the tasks that wait for a change of `leader`.
     leader_changes: watch::Sender<MemberId>,
     leader_lost_at: Mutex<Option<Instant>>,
-    condition_changes: watch::Sender<()>,
     is_settled: AtomicBool,
-    is_removed: AtomicBool,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
-    replica_state: ArcSwap<ReplicaState>,
     history: SharedHistory,
     stop_cause: OnceLock<StopCause>,
     latency: LeaderLatency,
-    standing: ArcSwap<Standing>,
+    condition: ArcSwap<Condition>,
+    /// Orders the changes of `condition`, and wakes the tasks that wait for one.
+    condition_changes: watch::Sender<Condition>,
     /// When the write that blocks the core counts as stalled.
     write_deadline: Mutex<Option<Instant>>,
     pub(super) elections: Mutex<ElectionHistory>,
@@ -71,7 +70,7 @@ impl PublishedState {
     /// The state before the core thread starts: a view of the store, and no leader.
     pub(super) fn new(
         identity: MemberIdentity,
-        view: ReadView,
+        (view, condition): (ReadView, Condition),
         watch: WatchHandle,
         authenticator: Arc<Authenticator>,
         metrics: Arc<Metrics>,
@@ -84,21 +83,18 @@ impl PublishedState {
             insight,
             authenticator,
             stored_bytes: AtomicU64::new(view.keys.quota_bytes()),
-            is_learner: AtomicBool::new(is_learner(identity, &view)),
             view: ArcSwap::from_pointee(view),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
             leader_changes: watch::Sender::new(MemberId(0)),
             leader_lost_at: Mutex::new(None),
-            condition_changes: watch::Sender::new(()),
             is_settled: AtomicBool::new(false),
-            is_removed: AtomicBool::new(false),
             is_sole_voter: AtomicBool::new(false),
-            replica_state: ArcSwap::default(),
             history: SharedHistory::default(),
             stop_cause: OnceLock::new(),
             latency: LeaderLatency::default(),
-            standing: ArcSwap::default(),
+            condition: ArcSwap::from_pointee(condition),
+            condition_changes: watch::Sender::new(condition),
             write_deadline: Mutex::default(),
             elections: Mutex::new(ElectionHistory::new()),
         }
@@ -127,32 +123,6 @@ impl PublishedState {
         &self.latency
     }
 
-    /// The state of the WAL's disk.
-    #[must_use]
-    pub fn disk_condition(&self) -> DiskCondition {
-        match *self.write_deadline.lock() {
-            // The core thread is itself blocked in that write, so it cannot publish the stall.
-            Some(deadline) if deadline <= Instant::now() => DiskCondition::Stalled,
-            _ => self.standing().disk,
-        }
-    }
-
-    pub(super) fn set_write_deadline(&self, limit: Option<Duration>) {
-        *self.write_deadline.lock() = limit.map(|it| Instant::now() + it);
-    }
-
-    /// Why this member sends its clients to the others and falls behind, if it does.
-    #[must_use]
-    pub fn stepped_aside(&self) -> Option<Trouble> {
-        self.standing().trouble
-    }
-
-    /// Whether this member and its peers keep up with the log.
-    #[must_use]
-    pub fn standing(&self) -> Guard<Arc<Standing>> {
-        self.standing.load()
-    }
-
     /// What this member knows of its history.
     #[must_use]
     pub fn history(&self) -> HistoryStamp {
@@ -179,10 +149,6 @@ impl PublishedState {
 
     pub(super) fn set_stop_cause(&self, cause: StopCause) {
         self.stop_cause.get_or_init(|| cause);
-    }
-
-    pub(super) fn set_standing(&self, standing: Standing) {
-        self.standing.store(Arc::new(standing));
     }
 
     /// The recent Raft leader elections.
@@ -247,13 +213,9 @@ impl PublishedState {
     /// Whether this member is a learner, which has no vote.
     #[must_use]
     pub fn is_learner(&self) -> bool {
-        self.is_learner.load(Ordering::Relaxed)
-    }
-
-    /// Whether this member serves as a read replica.
-    #[must_use]
-    pub fn replica_state(&self) -> ReplicaState {
-        **self.replica_state.load()
+        let cluster = &self.view.load().cluster;
+        let own = cluster.membership.member(self.identity.member);
+        own.is_some_and(|it| it.is_learner)
     }
 
     /// The leader that this member knows of; 0 for none.
@@ -282,41 +244,6 @@ impl PublishedState {
                 return;
             }
         }
-    }
-
-    /// Signals that this member may have stopped serving clients, or may serve them again.
-    #[must_use]
-    pub fn subscribe_to_condition(&self) -> watch::Receiver<()> {
-        self.condition_changes.subscribe()
-    }
-
-    pub(crate) fn announce_condition(&self) {
-        self.condition_changes.send_replace(());
-    }
-
-    /// Waits until this member has stepped aside, and still stands aside `period` later.
-    pub async fn wait_until_aside_for(&self, period: Duration) {
-        let mut changes = self.subscribe_to_condition();
-        loop {
-            let _ = changes.wait_for(|()| self.stepped_aside().is_some()).await;
-            let back = changes.wait_for(|()| self.stepped_aside().is_none());
-            if timeout(period, back).await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Whether this member knows that it was removed from the cluster. It serves nothing then, and is about to stop.
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.is_removed.load(Ordering::Relaxed)
-    }
-
-    /// Watch streams end, so that their clients resume on another member.
-    pub(super) fn mark_removed(&self) {
-        self.is_removed.store(true, Ordering::Relaxed);
-        self.announce_condition();
-        self.watch.stop();
     }
 
     /// Whether this member knows a leader.
@@ -384,18 +311,8 @@ impl PublishedState {
                 .permissions_changed(Arc::clone(&view.cluster.auth));
         }
         let stored = view.keys.quota_bytes();
-        let is_learner = is_learner(self.identity, &view);
-        self.is_learner.store(is_learner, Ordering::Relaxed);
         self.stored_bytes.store(stored, Ordering::Relaxed);
         self.view.store(view);
-    }
-
-    /// Ends the watch streams of clients for as long as this member cannot follow the log.
-    pub(super) fn refuse_watches_while_cut_off(&self) {
-        self.announce_condition();
-        self.watch.set_refuses_clients(
-            self.stepped_aside().is_some() || self.replica_state() == ReplicaState::Suspended,
-        );
     }
 
     /// Publishes the current Raft term and leader.
@@ -418,7 +335,6 @@ impl PublishedState {
         self.leader.store(leadership.leader.0, Ordering::Relaxed);
         self.leader_changes
             .send_if_modified(|it| std::mem::replace(it, leadership.leader) != leadership.leader);
-        self.replica_state.store(Arc::new(leadership.replica));
         // A thread that reads `true` also sees the view that was published before.
         self.is_sole_voter.store(leadership.alone, Ordering::SeqCst);
     }
@@ -440,11 +356,6 @@ fn assert_view_advances(old: &ReadView, new: &ReadView) {
         new >= old || is_snapshot,
         "the published revision must not fall: {new} after {old}"
     );
-}
-
-fn is_learner(identity: MemberIdentity, view: &ReadView) -> bool {
-    let member = view.cluster.membership.member(identity.member);
-    member.is_some_and(|member| member.is_learner)
 }
 
 #[cfg(test)]
@@ -509,7 +420,7 @@ mod tests {
         let authenticator = Authenticator::open(&Config::default(), Arc::clone(&metrics)).unwrap();
         let published = PublishedState::new(
             identity,
-            view(&store),
+            (view(&store), Condition::default()),
             watch,
             authenticator.into(),
             metrics,

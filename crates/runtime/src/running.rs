@@ -138,7 +138,7 @@ impl RunningMember {
         };
         let published = PublishedState::new(
             identity,
-            view,
+            (view, core.condition()),
             watch,
             options.authenticator,
             options.metrics,

@@ -56,7 +56,7 @@ const MINIMUM_COUNTS: &[(&str, u64)] = &[
     ("faults skipped to keep a quorum", 1_000),
     ("files torn", 10_000),
     ("keep-alives forwarded to a leader", 10_000),
-    ("handovers by diverged leaders", 40),
+    ("ticks of diverged leaders", 40),
     ("kills", 1_000),
     ("times known", 100_000),
     ("times known only to other members", 10_000),

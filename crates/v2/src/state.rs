@@ -1,7 +1,7 @@
 //! State shared by the handlers and background tasks.
 
 use kvorum_member::apply::RequestError;
-use kvorum_member::serving::{Refusal, Subject};
+use kvorum_member::condition::Subject;
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_runtime::MemberHandle;
 use kvorum_threads::Mutex;
@@ -66,8 +66,8 @@ impl V2State {
     pub(crate) async fn wait_until_ready(&self) -> Result<(), Error> {
         self.member.with_read_view(|view| {
             // etcd's learners serve v2.
-            let refusal = self.member.may_serve(Subject::OwnCopy).err();
-            if refusal == Some(Refusal::Removed) {
+            let refusal = self.member.condition().may_serve(Subject::OwnCopy).err();
+            if self.member.is_removed() {
                 return Err(internal_key_error(RequestError::Stopped));
             }
             if refusal.is_some() || view.cluster.alarms.is_raised(AlarmType::Corrupt) {

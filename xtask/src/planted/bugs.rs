@@ -620,10 +620,7 @@ pub(super) const BUGS: &[Bug] = &[
         name: "a read replica follows a leader that has not confirmed it",
         file: "member/src/consensus/driver/replica_notices.rs",
         drill: Some("replicas"),
-        change: (
-            "== ReplicaState::Unconfirmed",
-            "== ReplicaState::Unconfirmed || BUG",
-        ),
+        change: (".role().is_none()", ".role().is_none() || BUG"),
     },
     Bug {
         name: "an entry of a former term is committed by counting",
@@ -723,9 +720,12 @@ pub(super) const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a diverged leader finds no successor",
-        file: "member/src/divergence/handover.rs",
+        file: "member/src/condition/successor.rs",
         drill: Some("liveness"),
-        change: ("|id| *id != local", "|id| (*id != local) != BUG"),
+        change: (
+            "(must_leave || it.is_present",
+            "(!BUG || reason != Reason::Divergence) && (must_leave || it.is_present",
+        ),
     },
     Bug {
         name: "a shutdown does not flush the WAL",

@@ -1,6 +1,6 @@
 //! The table of methods: every RPC of etcd 3.7.1 and our own, in one flat list.
 
-use kvorum_member::serving::Subject;
+use kvorum_member::condition::Subject;
 use kvorum_transport::{GrpcMethod, MethodKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,7 +37,7 @@ use tokio::sync::Semaphore;
 
 use deferred_stream::DeferredStream;
 use kvorum_config::Config;
-use kvorum_member::serving::{Refusal, Subject};
+use kvorum_member::condition::{Refusal, Role, Subject};
 use kvorum_metrics::{Counter, Metrics};
 use kvorum_proto::grpc::SOLE_ENDPOINT_KEY;
 use kvorum_runtime::errors::{error_message, to_grpc_status, txn_nesting_status};
@@ -290,7 +290,8 @@ impl GrpcApi {
         };
         self.increment_client_request_counter(version, kind);
         let rules = &RULES[call.index];
-        if let Err(refusal) = self.member.may_serve(rules.subject) {
+        let condition = self.member.condition();
+        if let Err(refusal) = condition.may_serve(rules.subject) {
             let is_sole_endpoint = call.metadata.get_bytes(SOLE_ENDPOINT_KEY).is_some();
             let is_local = match rules.rpc {
                 // `undo` would write the wrong values to the voters.
@@ -298,7 +299,7 @@ impl GrpcApi {
                 Rpc::Range => message.is_some_and(kv::is_serializable_range),
                 rpc => self.member.is_on_trial() && rpc.is_served_on_trial(is_sole_endpoint),
             };
-            if !is_local || self.member.may_serve(Subject::OwnCopy).is_err() {
+            if !is_local || condition.may_serve(Subject::OwnCopy).is_err() {
                 // `clientv3` logs in before each stream, and fails the stream with the login's error.
                 let is_for_stream = message.is_none() || rules.rpc == Rpc::Authenticate;
                 return Err(refusal_status(refusal, is_for_stream));
@@ -367,17 +368,17 @@ fn refusal_status(refusal: Refusal, is_for_stream: bool) -> Status {
     match refusal {
         // After this status, clients repeat even a write on another member. After that of a learner, `clientv3` would
         // give up its watches.
-        Refusal::Removed | Refusal::SuspendedReplica => to_grpc_status(DiskStalled),
+        Refusal::Role(Role::Removed | Role::SuspendedReplica) => to_grpc_status(DiskStalled),
         Refusal::Diverged => Status::new(
             Code::Unavailable,
             "etcdserver: corrupt cluster: this member has diverged from the majority",
         ),
         // Only streams need another status: `clientv3` repeats other calls elsewhere after that of a learner.
-        Refusal::Joining if is_for_stream => Status::new(
+        Refusal::Role(Role::Joining) if is_for_stream => Status::new(
             Code::Unavailable,
             "etcdserver: this member is still joining the cluster",
         ),
-        Refusal::Learner | Refusal::Joining => to_grpc_status(NotSupportedForLearner),
+        Refusal::Role(_) => to_grpc_status(NotSupportedForLearner),
     }
 }
 

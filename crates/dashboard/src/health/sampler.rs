@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use kvorum_findings::report::{
-    AsideCause, FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport,
-    LeaderChangeReport, MemberStatusReport, StorageUsageReport,
+    FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,
+    MemberStatusReport, StorageUsageReport,
 };
-use kvorum_member::consensus::{DiskCondition, Trouble};
+use kvorum_member::condition::{Disk, Resource};
 use kvorum_metrics::Histogram;
 use kvorum_proto::ids::MemberId;
 use kvorum_runtime::MemberHandle;
@@ -106,6 +106,7 @@ impl MemberMetricsSampler {
     /// Builds the member's status report, except for settings and leases.
     pub(super) fn status_report(&self, member: &MemberHandle) -> MemberStatusReport {
         let (metrics, view, elections) = (member.metrics(), member.read_view(), member.elections());
+        let condition = member.condition();
         let silences = member
             .leader_latency()
             .unanswered_heartbeat_ages(Instant::now());
@@ -144,14 +145,10 @@ impl MemberMetricsSampler {
             lags: in_seconds(member.leader_latency().lags(Instant::now())),
             latency: self.recent_latency(),
             slow_for: self.slow_since.map_or(0.0, seconds_since),
-            is_disk_stalled: member.disk_condition() >= DiskCondition::Stalled,
+            is_disk_stalled: condition.disk >= Disk::Stalled,
             is_disk_full: member.is_disk_low(),
-            is_held_for_memory: member.standing().held_for_memory_of.is_some(),
-            stepped_aside: member.stepped_aside().map(|trouble| match trouble {
-                Trouble::HungDisk => AsideCause::HungDisk,
-                Trouble::FullDisk => AsideCause::FullDisk,
-                Trouble::FullMemory => AsideCause::FullMemory,
-            }),
+            is_held_for_memory: condition.holds_writes(Resource::Memory),
+            stepped_aside: condition.aside(),
             requests_per_second: self.ticks.front().zip(self.ticks.back()).map_or(0.0, rate),
             keys: metrics.keys.value() as u64,
             watchers: metrics.watchers.value() as u64,

@@ -100,7 +100,10 @@ fn encode_base(
             return Err(io::Error::other("the member's disk is nearly full"));
         }
         let is_flushed = || shared.with_shipper(|shipper, _| shipper.is_flushed());
-        if parts.is_closed() || member.has_diverged() || (member.is_stopping() && is_flushed()) {
+        if parts.is_closed()
+            || member.condition().has_diverged()
+            || (member.is_stopping() && is_flushed())
+        {
             return Err(io::Error::other("the member has stopped shipping"));
         }
         let bytes = match stream.step().map_err(io::Error::other)? {

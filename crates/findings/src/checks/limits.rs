@@ -1,10 +1,11 @@
 //! Checks of the memory limit and the quotas of prefixes.
 
+use kvorum_member::condition::Trouble;
+
 use super::actions::if_recent;
 use super::resources::MIB;
 use crate::Severity::{Fail, Note, Warn};
 use crate::finding::text;
-use crate::report::AsideCause;
 use crate::upkeep::PrefixUse;
 use crate::{ClusterFacts, Finding, Health, MemberFacts};
 
@@ -23,7 +24,7 @@ fn is_memory_full(member: &MemberFacts) -> bool {
     member
         .upkeep()
         .is_some_and(|it| it.memory_full_seconds >= MEMORY_FULL_SECONDS)
-        || member.stepped_aside() == Some(AsideCause::FullMemory)
+        || member.stepped_aside() == Some(Trouble::FullMemory)
 }
 
 pub(super) fn no_memory(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -31,7 +32,7 @@ pub(super) fn no_memory(cluster: &ClusterFacts, member: &MemberFacts) -> Option<
     let takes_small_writes =
         member.stepped_aside().is_none() && share.is_some_and(|it| it < SMALL_WRITES_SHARE);
     let summary = match member.stepped_aside() {
-        Some(AsideCause::FullMemory) => text!(
+        Some(Trouble::FullMemory) => text!(
             "{member} is out of memory: it has stepped aside, and serves no clients.",
             "{member} 内存不足：该成员已暂停服务，不再处理客户端请求。"
         ),

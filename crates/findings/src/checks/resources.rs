@@ -1,8 +1,10 @@
 //! Checks of disks, network and quota.
 
+use kvorum_member::condition::Trouble;
+
 use crate::Severity::{Fail, Warn};
 use crate::finding::{DAY_SECONDS, text};
-use crate::report::{AsideCause, MemberStatusReport};
+use crate::report::MemberStatusReport;
 use crate::{ClusterFacts, Finding, Health, MemberFacts, Seconds};
 
 pub(super) const MIB: f64 = 1_048_576.0;
@@ -76,12 +78,12 @@ fn needed_member_with_low_disk(cluster: &ClusterFacts) -> Option<&MemberFacts> {
 
 pub(super) fn is_disk_full(member: &MemberFacts) -> bool {
     member.live.as_ref().is_some_and(|it| it.is_disk_full)
-        || member.stepped_aside() == Some(AsideCause::FullDisk)
+        || member.stepped_aside() == Some(Trouble::FullDisk)
 }
 
 pub(super) fn full_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let summary = match member.stepped_aside() {
-        Some(AsideCause::FullDisk) => text!(
+        Some(Trouble::FullDisk) => text!(
             "The disk of {member} is full: it has stepped aside, and serves no clients.",
             "{member} 的磁盘已满：该成员已暂停服务，不再处理客户端请求。"
         ),
@@ -107,7 +109,7 @@ pub(super) fn full_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Findin
 
 pub(super) fn stalled_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let summary = match member.stepped_aside() {
-        Some(AsideCause::HungDisk) => text!(
+        Some(Trouble::HungDisk) => text!(
             "The disk of {member} has stalled. It has stepped aside, and serves no clients.",
             "{member} 的磁盘无响应。该成员已暂停服务，不再处理客户端请求。"
         ),

@@ -91,6 +91,7 @@ fn check(expected: &str, change: impl FnOnce(&mut Case)) {
             is_learner: it.is_learner,
             matched: LogIndex(5),
             is_active: true,
+            ..PeerProgress::default()
         });
     }
     let view = LeaderView {

@@ -11,8 +11,9 @@
 //! Time is counted in ticks, so a pause of the whole process is not blamed on the disk.
 
 use super::{RaftConfig, RaftRole, RaftStatus};
+use crate::condition::Disk;
 
-/// Election timeouts between two handovers by one member, unless its disk is [`DiskCondition::Bypassed`].
+/// Election timeouts between two handovers by one member, unless its disk is [`Disk::Bypassed`].
 const HANDOVER_PAUSE_ELECTIONS: u64 = 60;
 /// Election timeouts before a bypassed leader tries again. A failed attempt delays writes by one.
 pub(super) const HANDOVER_RETRY_ELECTIONS: u64 = 3;
@@ -24,20 +25,6 @@ const SLOW_WINDOW_TICKS: u64 = 100;
 const SLOW_WRITES_MIN: u64 = 10;
 /// A disk is slow if entries wait this many times as long for it as for their commit.
 const SLOW_FACTOR: u64 = 4;
-
-/// The state of the WAL's disk. Each state after `Stalled` includes the one before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DiskCondition {
-    /// Writes complete.
-    #[default]
-    Working,
-    /// A write has been running for twice the disk timeout.
-    Stalled,
-    /// Committed entries wait for that write, so the member is not ready for linearizable reads.
-    Behind,
-    /// The other members keep committing, so this one sends its clients to them.
-    Bypassed,
-}
 
 /// What a member must do about its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,15 +96,15 @@ impl DiskHealth {
         }
     }
 
-    pub(super) fn condition(&self) -> DiskCondition {
+    pub(super) fn condition(&self) -> Disk {
         if self.timeout_ticks == 0 || self.write.ticks / 2 < self.timeout_ticks {
-            DiskCondition::Working
+            Disk::Working
         } else if self.write.is_bypassed() {
-            DiskCondition::Bypassed
+            Disk::Bypassed
         } else if self.write.behind_ticks > 0 {
-            DiskCondition::Behind
+            Disk::Behind
         } else {
-            DiskCondition::Stalled
+            Disk::Stalled
         }
     }
 
@@ -212,7 +199,7 @@ impl DiskHealth {
         // A bypassed leader serves nobody, so it tries again soon. In any other state, a handover may cost more than it
         // gains.
         let elections = match self.condition() {
-            DiskCondition::Bypassed => HANDOVER_RETRY_ELECTIONS,
+            Disk::Bypassed => HANDOVER_RETRY_ELECTIONS,
             _ => HANDOVER_PAUSE_ELECTIONS,
         };
         let pause = elections * self.election_ticks;

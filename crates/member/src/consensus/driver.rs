@@ -3,6 +3,7 @@
 mod catch_up;
 mod commit_probes;
 mod committed_changes;
+mod condition;
 mod etcd_leader;
 mod history;
 mod inputs;
@@ -44,6 +45,7 @@ use super::{
     ConsensusInput, ConsensusOutput, Leadership, MESSAGES_IN_FLIGHT_MAX, PeerProgress, Proposal,
     RaftConfig, RaftRole, RaftStatus, SnapshotNumber, convert, raft_logger,
 };
+use crate::condition::Data;
 use crate::spare::ReusableVec;
 use committed_changes::CommittedChanges;
 use history::HistoryTracker;
@@ -75,14 +77,20 @@ pub struct Consensus {
     /// The size of the replicated state.
     state_bytes: u64,
     is_memory_critical: bool,
-    has_diverged: bool,
+    /// What the shell has found out about the data; the comparisons run there.
+    pub(crate) data: Data,
+    /// Whether the member has added itself to the cluster, and may still wait for its vote.
+    pub(crate) is_joining: bool,
+    pub(crate) is_removed: bool,
+    /// While there is no leader, the tick at which the last one was lost.
+    leader_lost_at: Option<u64>,
     etcd_leader: etcd_leader::EtcdLeaderGuard,
     preference: LeaderPreference,
     disk: DiskHealth,
     link: LinkHealth,
     shortage: ShortageRule,
-    /// The member that was last asked to take over because this one cannot keep up.
-    last_successor: Option<MemberId>,
+    /// The member that was last asked to take over; at first, this member itself.
+    last_successor: MemberId,
     reads: PendingReads,
     peer_reads: PeerReads,
     leader_support: LeaderSupport,
@@ -292,12 +300,15 @@ impl Consensus {
             paces: BTreeMap::new(),
             state_bytes: 0,
             is_memory_critical: false,
-            has_diverged: false,
+            data: Data::Sound,
+            is_joining: false,
+            is_removed: false,
+            leader_lost_at: None,
             preference: LeaderPreference::default(),
             disk: DiskHealth::new(&config),
             link: LinkHealth::default(),
             shortage: ShortageRule::new(config.election_ticks as u64),
-            last_successor: None,
+            last_successor: config.member,
             leader_support: LeaderSupport::default(),
             announced_replicas: BTreeSet::new(),
             etcd_leader: etcd_leader::EtcdLeaderGuard::default(),
@@ -586,6 +597,8 @@ impl Consensus {
                 is_learner: learners.contains(id),
                 matched: LogIndex(progress.matched),
                 is_active: MemberId(*id) == local_id || progress.recent_active,
+                is_present: self.retention.is_present(self.now, *id, &self.config),
+                is_sick: self.shortage.is_peer_short(MemberId(*id)),
                 priority: self.preference.priority_of(MemberId(*id)),
             })
             .collect();
@@ -685,7 +698,6 @@ impl Consensus {
             },
             settled,
             alone: settled && self.is_only_voter() && !has_replicas && !may_be_promoting,
-            replica: self.replica_state(),
         }
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use kvorum_proto::ids::{LogIndex, MemberId};
 
-use super::PeerProgress;
+use crate::condition::{PeerProgress, Reason, choose_successor};
 
 /// The priority of a member that has not announced one, as etcd never does.
 pub const LEADER_PRIORITY_DEFAULT: u64 = 1;
@@ -171,11 +171,10 @@ impl LeaderPreference {
                 && peer.matched >= earlier;
             self.judge_round(peer.member, is_contender);
         }
-        let due = members.iter().filter_map(|it| {
-            let rank = (self.priority_of(it.member), it.matched);
-            Some((rank, self.move_if_due(it.member, own_priority)?))
-        });
-        self.due = due.max_by_key(|(rank, _)| *rank).map(|(_, due)| due);
+        let is_due = |it: &&PeerProgress| self.move_if_due(it.member, own_priority).is_some();
+        let due = members.iter().filter(is_due).copied();
+        let successor = choose_successor(Reason::Preference, due, MemberId(0));
+        self.due = successor.and_then(|to| self.move_if_due(to, own_priority));
     }
 
     /// The move that the last round has made due. The next round offers it again.

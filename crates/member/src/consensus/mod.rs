@@ -67,7 +67,6 @@ mod refusals;
 mod replicas;
 mod retention;
 mod shortage;
-mod standing;
 mod submitted;
 #[cfg(test)]
 mod tests;
@@ -80,19 +79,17 @@ use kvorum_storage::wal::{AppendTicket, WalAppend, WalBatch, WalRead};
 
 use crate::history::{HistoryRecord, HistoryStamp};
 
+pub use crate::condition::{PeerProgress, Resource};
 pub use bootstrap::{InitialMember, RaftRestoreError, initial_entries};
 pub use convert::ConvertError;
 pub(crate) use convert::check_snapshot_message;
-pub use disk_health::DiskCondition;
 pub use driver::Consensus;
 pub(crate) use first_start::FOUNDING_TERM;
 pub use first_start::StartStatusAtPeer;
 pub use leader_priority::LEADER_PRIORITY_DEFAULT;
 pub use link_probe::is_link_probe;
 pub use log_comparison::HistoryCheck;
-pub use replicas::ReplicaState;
-pub use shortage::{Resource, Shortage, ShortageNotice, Stance, StoreFootprint};
-pub use standing::{Standing, Trouble};
+pub use shortage::{Shortage, ShortageNotice, Stance, StoreFootprint};
 
 /// Proposals are rejected while more than this many committed, locally durable entries wait for apply.
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `maxGapBetweenApplyAndCommitIndex`, which also counts
@@ -505,34 +502,6 @@ pub struct Leadership {
     /// Likewise cleared before a read replica is confirmed, for the rest of the term, and while a membership change
     /// that may promote a learner is in the log but not yet applied.
     pub alone: bool,
-    /// Whether this member serves as a read replica.
-    pub replica: ReplicaState,
-}
-
-/// The leader's view of a member's replication progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerProgress {
-    /// The member whose replication progress this is; may be the leader itself.
-    pub member: MemberId,
-    /// Whether the member is a learner.
-    pub is_learner: bool,
-    /// The last log index that the member is known to have.
-    pub matched: LogIndex,
-    /// Whether the member responded within the last election timeout.
-    pub is_active: bool,
-    /// The member's priority as a leader, as it has last announced it, but at most the default unless it is fit to lead.
-    pub priority: u64,
-}
-
-impl PeerProgress {
-    /// Orders the successors of a leader that must leave at once. The most recent log needs the least time.
-    pub fn rank_as_successor(&self) -> impl Ord + use<> {
-        (
-            self.is_active && self.priority > 0,
-            self.matched,
-            self.priority,
-        )
-    }
 }
 
 /// Raft's state, for status responses and metrics.

@@ -17,22 +17,10 @@
 
 use kvorum_proto::ids::Term;
 
+use crate::condition::Role;
+
 /// How long clients wait for a confirmation, in election timeouts. Watches wait as long for a leader.
 const WAIT_ELECTION_TIMEOUTS: u64 = 3;
-
-/// Whether a member serves clients as a read replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReplicaState {
-    /// The member is a voter or an ordinary learner.
-    #[default]
-    Off,
-    /// No leader has confirmed since the start, so the member acts as an ordinary learner.
-    Unconfirmed,
-    /// The member serves like a follower.
-    Serving,
-    /// The member has served, but the current leader does not confirm. Clients should go elsewhere.
-    Suspended,
-}
 
 /// A replica's record of its leaders' confirmations.
 #[derive(Debug, Default)]
@@ -44,12 +32,12 @@ pub(super) struct LeaderSupport {
 }
 
 impl LeaderSupport {
-    pub(super) fn state(&self) -> ReplicaState {
-        match self.confirmed {
-            None => ReplicaState::Unconfirmed,
-            Some(_) if self.is_overdue => ReplicaState::Suspended,
-            Some(_) => ReplicaState::Serving,
-        }
+    /// `None` until a leader has confirmed since the start. The member acts as an ordinary learner meanwhile.
+    pub(super) fn role(&self) -> Option<Role> {
+        self.confirmed.map(|_| match self.is_overdue {
+            true => Role::SuspendedReplica,
+            false => Role::Replica,
+        })
     }
 
     /// Earlier terms count, because their leaders are no longer sole voters.

@@ -34,7 +34,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kvorum_proto::ids::MemberId;
 use serde::{Deserialize, Serialize};
 
-use super::{PENDING_APPLY_ENTRIES_MAX, Trouble};
+use super::PENDING_APPLY_ENTRIES_MAX;
+use crate::condition::{Resource, Supply};
 
 /// Ticks between two notices with the same content. A notice holds for an election timeout.
 const NOTICE_INTERVAL_TICKS: u64 = 2;
@@ -50,15 +51,6 @@ const OUTAGE_ELECTIONS: u64 = 3;
 const OFFER_PAUSE_ELECTIONS: u64 = 10;
 /// A store has shrunk once it has lost one part in this many.
 const SHRUNK_DIVISOR: u64 = 4;
-
-/// Something of which a member can run short.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Resource {
-    /// Disk space or inodes.
-    Disk,
-    /// Memory.
-    Memory,
-}
 
 /// The shell's measurement of a resource that is short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,7 +214,7 @@ impl ShortageRule {
         let Some((resource, shortage)) = self.acute() else {
             return true;
         };
-        if !self.has_left_log() && (is_committed || self.trouble().is_some()) {
+        if !self.has_left_log() && (is_committed || self.is_aside()) {
             let cost = cost(resource);
             self.taken_bytes += cost;
             // Also without a trial: a committed backlog shows that the others have done without this member.
@@ -252,7 +244,7 @@ impl ShortageRule {
         self.in_doubt_since =
             (is_lost && self.has_left_log()).then(|| self.in_doubt_since.unwrap_or(now));
         assert!(
-            !(self.log.is_leader && self.trouble().is_some()),
+            !(self.log.is_leader && self.is_aside()),
             "a leader must not be aside"
         );
         action
@@ -265,7 +257,7 @@ impl ShortageRule {
         let is_far_behind =
             self.is_behind() || log.committed > log.applied + PENDING_APPLY_ENTRIES_MAX;
         // Until it has caught up, the member would only keep clients waiting.
-        if self.trouble().is_none() || !is_far_behind || log.is_leader {
+        if !self.is_aside() || !is_far_behind || log.is_leader {
             self.phase = Phase::Fit;
         }
     }
@@ -355,18 +347,27 @@ impl ShortageRule {
 
 // The decisions.
 impl ShortageRule {
-    /// Why the member has stepped aside, if it has.
-    pub(super) fn trouble(&self) -> Option<Trouble> {
-        match self.phase {
-            Phase::Aside(Resource::Disk) => Some(Trouble::FullDisk),
-            Phase::Aside(Resource::Memory) => Some(Trouble::FullMemory),
-            _ => None,
+    /// How the member stands with this resource. `local` is this member.
+    pub(super) fn supply(&self, resource: Resource, local: MemberId) -> Supply {
+        let is_aside = self.phase == Phase::Aside(resource);
+        let is_full = self.own.get(&resource).is_some_and(|it| it.is_acute);
+        match self.holder(resource, local) {
+            _ if is_aside && self.has_left_log() => Supply::LeftLog,
+            _ if is_aside => Supply::Aside,
+            Some(_) if is_full => Supply::FullButNeeded,
+            Some(_) => Supply::PeerNeeded,
+            None if is_full => Supply::Full,
+            None => Supply::Enough,
         }
     }
 
-    pub(super) fn has_left_log(&self) -> bool {
+    fn is_aside(&self) -> bool {
+        matches!(self.phase, Phase::Aside(_))
+    }
+
+    fn has_left_log(&self) -> bool {
         let is_spent = |(_, it): (_, Shortage)| self.taken_bytes > it.spare_bytes;
-        self.trouble().is_some() && self.acute().is_some_and(is_spent)
+        self.is_aside() && self.acute().is_some_and(is_spent)
     }
 
     /// If set, the member acknowledges later entries only once they are committed.
@@ -403,7 +404,7 @@ impl ShortageRule {
         };
         // Equal members reach their limits almost together, and the first should not step aside for the last.
         // But one that is aside would only stop the writes that they still take.
-        let counts_near = |it: Resource| it == resource && self.trouble().is_none();
+        let counts_near = |it: Resource| it == resource && !self.is_aside();
         let is_short = |it: ShortageNotice| it.stance != Stance::Near || counts_near(it.resource);
         let has_room = |id: &&MemberId| !self.notice_of(**id).is_some_and(is_short);
         let others = &self.log.other_voters;

@@ -95,6 +95,7 @@ impl Core {
             let job = CoreOutput::StateJob(StateJob::Removal.into());
             self.outputs.push_back(job);
         }
+        self.consensus.is_removed = true;
         self.outputs.push_back(CoreOutput::Removed);
     }
 

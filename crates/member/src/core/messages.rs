@@ -12,6 +12,7 @@ use kvorum_storage::wal::{self, JobId};
 use crate::apply::{Apply, ApplyEffect, ApplyResponse, ReadView, RequestError};
 use crate::backend::BackendExport;
 use crate::checkpoint;
+use crate::condition::Data;
 use crate::consensus::{
     HistoryCheck, Leadership, LogReadResult, LogReadTicket, Proposal, ReadToken, Resource,
     Shortage, ShortageNotice, SnapshotNumber, StartStatusAtPeer,
@@ -95,8 +96,10 @@ pub enum CoreInput {
     PeerShortage(MemberId, ShortageNotice),
     /// Flushes buffered WAL data, because the process is about to exit.
     Flush,
-    /// The majority has outvoted this member's state; see [`Consensus::mark_diverged`](crate::consensus::Consensus::mark_diverged).
-    Diverged,
+    /// What the comparisons with the peers have shown about this member's data.
+    Compared(Data),
+    /// Whether the member has added itself to the cluster, and may still wait for its vote.
+    Joining(bool),
     /// What a peer's member list says about this member; see [`Core::require_peer_records`](super::Core::require_peer_records).
     PeerRecord(MemberId, StartStatusAtPeer),
     /// The result of comparing logs with the peers; see [`Core::require_history_check`](super::Core::require_history_check).

@@ -20,7 +20,7 @@ impl Core {
                 // A member that has stepped aside sends its clients to the others. Its own reads, for leases and
                 // snapshots, go on.
                 consensus::ConsensusInput::Read(token)
-                    if token.0 < CONFIRM_TOKENS && self.consensus.trouble().is_some() =>
+                    if token.0 < CONFIRM_TOKENS && self.consensus.condition().aside().is_some() =>
                 {
                     let error = apply::RequestError::DiskStalled;
                     self.outputs

@@ -16,6 +16,7 @@ use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::ids::{LogIndex, MemberId, Moment};
 
 use super::hash_vote::{HashVerdict, revision_to_request};
+use crate::cluster::{ClusterMember, Membership};
 
 /// The time between loading a state and its first comparison, in which the member catches up and its clients return.
 const FIRST_DELAY: Duration = Duration::from_secs(5);
@@ -192,4 +193,12 @@ impl HashAudit {
         }
         false
     }
+}
+
+/// The voters that `local` asks for their hashes. Each member begins with another one, so that they share the work.
+pub fn voters_in_turn(membership: &Membership, local: MemberId) -> Vec<MemberId> {
+    let voters = membership.voters().map(ClusterMember::id);
+    let mut others = Vec::from_iter(voters.filter(|id| *id != local));
+    others.sort_by_key(|id| (*id < local, *id));
+    others
 }

@@ -8,7 +8,6 @@
 
 mod audit;
 mod digest_history;
-mod handover;
 mod hash_audit;
 mod hash_vote;
 mod vote;
@@ -19,8 +18,7 @@ pub use audit::{
 pub use digest_history::{
     DIGEST_HISTORY_ENTRIES_MAX, DIGEST_SCHEME, DigestHistory, EntryChecksums, EntrySpan, SpanDigest,
 };
-pub use handover::{HANDOVER_TIMEOUT, successors};
-pub use hash_audit::{HashAudit, HashFacts, HashRound, HashSource};
+pub use hash_audit::{HashAudit, HashFacts, HashRound, HashSource, voters_in_turn};
 pub use hash_vote::{
     HashVerdict, HashVote, PeerHash, classify_peer_hash, judge_own_hash, revision_to_request,
 };

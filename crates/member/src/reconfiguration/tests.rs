@@ -11,6 +11,7 @@ fn progress(id: u64, matched: u64) -> PeerProgress {
         is_learner: id != 1,
         matched: LogIndex(matched),
         is_active: true,
+        ..PeerProgress::default()
     }
 }
 
@@ -123,6 +124,7 @@ fn active_learner_with_small_lag_is_caught_up() {
         is_learner,
         matched: LogIndex(matched),
         is_active,
+        ..PeerProgress::default()
     };
     let check = |learner: PeerProgress, expected: bool| {
         let progress = [

@@ -34,7 +34,10 @@ pub async fn compact_when_full(member: MemberHandle, age_min: Duration) {
             quota: member.quota(),
             is_memory_tight,
             is_disk_filling,
-            holds_back_writes: !member.memory().admits_write(|| u64::MAX) || member.is_disk_low(),
+            holds_back_writes: !member
+                .memory()
+                .admits_write(member.condition(), || u64::MAX)
+                || member.is_disk_low(),
             is_compacting,
         };
         // The view comes before the time, or its revision could seem older than it is.

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_member::condition::{Reason, choose_successor};
 use kvorum_member::core;
 use kvorum_proto::ids::MemberId;
 use tokio::time::{sleep, timeout};
@@ -44,7 +45,12 @@ pub async fn transfer_leadership_on_shutdown(member: &MemberHandle) {
     if !member.is_leader() {
         return info!("skipped leadership transfer; local server is not leader");
     }
-    let Some(to) = pick_leadership_successor(member).await else {
+    let local = member.identity().member;
+    let mut peers = reconfigure::replication_progress(member)
+        .await
+        .unwrap_or_default();
+    peers.retain(|it| it.member != local && is_connected(member, it.member));
+    let Some(to) = choose_successor(Reason::MustLeave, peers, local) else {
         return info!("skipped leadership transfer for single voting member cluster");
     };
     if timeout(SHUTDOWN_TRANSFER_TIMEOUT, transfer_leadership(member, to))
@@ -53,20 +59,6 @@ pub async fn transfer_leadership_on_shutdown(member: &MemberHandle) {
     {
         warn!("leadership transfer failed");
     }
-}
-
-/// Returns the connected voter with the most up-to-date log.
-async fn pick_leadership_successor(member: &MemberHandle) -> Option<MemberId> {
-    let progress = reconfigure::replication_progress(member).await.ok()?;
-    let local = member.identity().member;
-    let voters = progress
-        .iter()
-        .filter(|peer| !peer.is_learner && peer.member != local);
-
-    voters
-        .filter(|peer| is_connected(member, peer.member))
-        .max_by_key(|peer| (peer.priority > 0, peer.rank_as_successor()))
-        .map(|peer| peer.member)
 }
 
 /// Shortens the first election timeout once a quorum is connected.

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kvorum_member::auth::Principal;
+use kvorum_member::condition::Resource;
 use kvorum_member::quota::{self, NoSpaceRecovery, QuotaUsage, RECOVERED_PERCENT, RecoveryAction};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -25,8 +26,8 @@ pub async fn manage_no_space_alarms(member: MemberHandle) {
         // The first look must see the alarms of earlier runs. Without a leader, alarms cannot be changed.
         has_caught_up =
             has_caught_up || (member.has_leader() && member.wait_for_read_index().await.is_ok());
-        if has_caught_up && member.has_leader() && member.stepped_aside().is_none() {
-            let (usage, alarms) = read_usage_and_alarms(&member);
+        if has_caught_up && member.has_leader() && member.condition().aside().is_none() {
+            let (usage, alarms) = read_usage_and_alarms(&member).await;
             log_alarm_changes(member.identity().member, &usage, &reported, &alarms);
             if alarms.is_empty() {
                 raise_alarm_if_all_disks_are_full(&member).await;
@@ -44,7 +45,8 @@ pub async fn manage_no_space_alarms(member: MemberHandle) {
 /// The members refuse writes without an alarm too, but monitoring looks for one. A member that is needed only while
 /// another is down raises none, so that writes resume with that one. Nor does one beside etcd, which would never clear it.
 async fn raise_alarm_if_all_disks_are_full(member: &MemberHandle) {
-    let is_due = member.is_disk_low() && member.standing().is_quorum_short;
+    let is_quorum_short = || member.query_core(|core| core.consensus().is_quorum_short());
+    let is_due = member.is_disk_low() && is_quorum_short().await == Some(true);
     if is_due && !member.has_official_peer().await {
         let alarm = quota::raise_nospace_request(member.identity().member);
         // The next poll tries again.
@@ -81,14 +83,14 @@ fn log_alarm_changes(
 }
 
 /// Returns the current storage usage and the members with a NOSPACE alarm.
-fn read_usage_and_alarms(member: &MemberHandle) -> (QuotaUsage, Vec<MemberId>) {
-    let (view, standing) = (member.read_view(), member.standing());
+async fn read_usage_and_alarms(member: &MemberHandle) -> (QuotaUsage, Vec<MemberId>) {
+    let (aside, view) = (member.peers_aside().await, member.read_view());
     let local = member.identity().member;
     let alarms = view.cluster.alarms.list(AlarmType::Nospace as i32);
     let alarms = Vec::from_iter(alarms.iter().map(|it| MemberId(it.member_id)));
     // A follower that cannot reach the member may be the only one.
     let is_absent = |id: &MemberId| {
-        let takes_part = member.is_peer_reachable(*id) && !standing.peers_aside.contains(id);
+        let takes_part = member.is_peer_reachable(*id) && !aside.contains(id);
         member.is_leader() && *id != local && !takes_part
     };
     let usage = QuotaUsage {
@@ -97,7 +99,7 @@ fn read_usage_and_alarms(member: &MemberHandle) -> (QuotaUsage, Vec<MemberId>) {
         in_use_bytes: view.keys.quota_bytes(),
         has_alarm: alarms.contains(&local),
         is_alarm_raised: !alarms.is_empty(),
-        is_disk_short: standing.held_for_disk_of.is_some(),
+        is_disk_short: member.condition().holds_writes(Resource::Disk),
         was_disk_short: member.was_disk_low(),
         absent_with_alarm: alarms.iter().copied().find(is_absent),
     };

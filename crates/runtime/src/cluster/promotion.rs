@@ -23,7 +23,7 @@ pub async fn promote_caught_up_learners_periodically(member: MemberHandle) {
         };
         let due =
             reconfigure::ask_rules(&member, |it| it.learners_to_promote(&progress, &replicas));
-        for learner in due {
+        for learner in due.await {
             if !accepts_promotion(&member, learner).await {
                 continue;
             }

@@ -64,7 +64,7 @@ pub async fn add_member(
         let replicas = uncounted_replicas(member).await;
         membership.check_learner_limit_without(&replicas, member.settings().learners_max)?;
     }
-    ask_rules(member, |rules| rules.may_add(is_learner))?;
+    ask_rules(member, |rules| rules.may_add(is_learner)).await?;
     match member
         .propose_membership_change(MembershipChange::Add(added))
         .await?
@@ -85,12 +85,15 @@ fn unused_member_id(membership: &Membership, urls: &[String], seconds: i64) -> M
 }
 
 /// Puts a question to the rules, with what this member knows now.
-pub(super) fn ask_rules<T>(member: &MemberHandle, ask: impl FnOnce(ChangeRules<'_>) -> T) -> T {
+pub(super) async fn ask_rules<T>(
+    member: &MemberHandle,
+    ask: impl FnOnce(ChangeRules<'_>) -> T,
+) -> T {
     let contacts = member.peer_links().map(PeerLinks::contacts);
     let mut contacts = contacts.unwrap_or_default();
     // The quorum cannot rely on such a member, but it is not gone either.
-    for peer in &member.standing().peers_aside {
-        contacts.insert(*peer, Contact::Silent(Duration::ZERO));
+    for peer in member.peers_aside().await {
+        contacts.insert(peer, Contact::Silent(Duration::ZERO));
     }
     ask(ChangeRules {
         membership: &member.read_view().cluster.membership,
@@ -109,7 +112,7 @@ pub async fn remove_member(
     member: &MemberHandle,
     id: MemberId,
 ) -> Result<UpdatedMemberList, RequestError> {
-    ask_rules(member, |rules| rules.may_remove(id))?;
+    ask_rules(member, |rules| rules.may_remove(id)).await?;
     let removal = MembershipChange::Remove(id);
     match change_members(member, removal.clone()).await {
         // The peers can tell this member of its removal before it has applied that entry, and then it never does.
@@ -193,7 +196,7 @@ pub(crate) async fn promote_as_leader(
     id: MemberId,
 ) -> Result<UpdatedMemberList, RequestError> {
     let progress = replication_progress(member).await?;
-    ask_rules(member, |rules| rules.may_promote(id, &progress))?;
+    ask_rules(member, |rules| rules.may_promote(id, &progress)).await?;
     let members = change_members(member, MembershipChange::Promote(id)).await?;
     info!("promoted-member-id" = %id, "promoted a learner member");
     Ok(members)

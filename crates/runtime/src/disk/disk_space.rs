@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kvorum_member::consensus::{DiskCondition, Resource, Shortage};
+use kvorum_member::consensus::{Resource, Shortage};
 use kvorum_member::core;
 use kvorum_member::disk_space::{
     DiskSpaceTracker, FreeBytesAndInodes, POLL_INTERVAL_MIN, ReserveAction, SpaceRequirements,
@@ -169,10 +169,7 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
     let mut cleanup: Option<JoinHandle<()>> = None;
     let mut reporter = LowSpaceReporter::default();
     while !member.is_stopping() {
-        // The core cannot report a write that blocks it.
-        let is_stalled = member.disk_condition() >= DiskCondition::Stalled;
-        member.metrics().disk_stalled.set(f64::from(is_stalled));
-        if is_stalled {
+        if member.notice_blocked_write() {
             // The blocked thread may be the worker that polls the sockets. Another takes that over only when it wakes.
             tokio::spawn(async {});
         }

@@ -6,10 +6,10 @@
 //! of syncs.
 
 mod cluster_log;
+mod condition;
 mod idle_memory;
 mod outputs;
 mod stages;
-mod standing;
 mod wal_jobs;
 
 use std::collections::BTreeSet;
@@ -447,7 +447,7 @@ impl CoreThread {
             self.dispatch_step_outputs_and_record_latency(machine, started, elapsed);
         }
         self.sync_peers_with_membership();
-        self.act_on_standing();
+        self.act_on_condition();
         self.time_out_expired_requests(now);
         self.stop_if_removed(now);
         self.update_metrics();
@@ -627,7 +627,9 @@ impl CoreThread {
         // Both a peer's notice and the applied entry may report the removal, and the second must not postpone the stop.
         if self.stop_after_removal_at.is_none() {
             self.stop_after_removal_at = Some(self.clock.now() + REMOVED_STOP_DELAY);
-            self.published.mark_removed();
+            self.act_on_condition();
+            // Watch streams end, so that their clients resume on another member.
+            self.published.watch_handle().stop();
         }
     }
 

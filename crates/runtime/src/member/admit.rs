@@ -23,7 +23,7 @@ impl MemberHandle {
     /// The write exceeds a limit.
     pub async fn admit<'a>(&self, write: &'a Payload) -> Result<Admitted<'a>, Status> {
         let cost = write_cost(write) + self.copied_bytes(write)?;
-        let has_memory = self.memory().wait_to_write(cost).await;
+        let has_memory = self.memory().wait_to_write(|| self.condition(), cost).await;
         has_memory.map_err(to_grpc_status)?;
         self.admit_with_memory(write)
     }
@@ -35,7 +35,9 @@ impl MemberHandle {
     #[inline]
     pub fn try_admit<'a>(&self, write: &'a Payload) -> Result<Option<Admitted<'a>>, Status> {
         let copied = self.copied_bytes(write)?;
-        let has_memory = self.memory().admits_write(|| write_cost(write) + copied);
+        let has_memory = self
+            .memory()
+            .admits_write(self.condition(), || write_cost(write) + copied);
         has_memory
             .then(|| self.admit_with_memory(write))
             .transpose()

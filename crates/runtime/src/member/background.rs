@@ -1,5 +1,6 @@
 //! Member operations used by background tasks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -7,8 +8,8 @@ use std::time::{Duration, Instant};
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::auth::Principal;
 use kvorum_member::cluster::ClusterMember;
-use kvorum_member::core::Core;
-use kvorum_member::serving::{MemberCondition, Refusal, Subject};
+use kvorum_member::condition::Data;
+use kvorum_member::core::{Core, CoreInput};
 use kvorum_mvcc::{HashKv, View};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::ids::{LogIndex, MemberId};
@@ -134,51 +135,10 @@ impl MemberHandle {
         gauge.set(f64::from(u8::from(is_present)));
     }
 
-    /// Checks whether this member serves requests about `subject`.
-    ///
-    /// # Errors
-    /// It does not.
-    #[inline]
-    pub fn may_serve(&self, subject: Subject) -> Result<(), Refusal> {
-        self.condition().may_serve(subject)
-    }
-
-    /// Whether this member sends its gRPC clients to the others.
-    #[must_use]
-    pub fn diverts_clients(&self) -> bool {
-        // As long as streams that require a leader wait for one.
-        let has_leader = self.had_leader_within(3 * self.settings().election_timeout);
-        self.condition()
-            .diverts_clients(self.stepped_aside().is_some(), has_leader)
-    }
-
-    #[inline]
-    fn condition(&self) -> MemberCondition {
-        let is_learner = self.is_learner();
-        MemberCondition {
-            is_removed: self.is_removed(),
-            // A learner cannot refuse its promotion, so a mismatch from its trial counts as a
-            // divergence once it votes.
-            has_diverged: self.has_diverged() || (self.trial_mismatch().is_some() && !is_learner),
-            is_joining: self.0.is_joining.load(Ordering::Relaxed),
-            learner: is_learner.then(|| self.replica_state()),
-        }
-    }
-
-    /// Whether this member refuses most calls, as every learner does unless it serves as a read replica.
-    #[must_use]
-    pub fn refuses_as_learner(&self) -> bool {
-        let refusal = self.may_serve(Subject::Administration).err();
-        matches!(
-            refusal,
-            Some(Refusal::Learner | Refusal::Joining | Refusal::SuspendedReplica)
-        )
-    }
-
-    /// Whether the majority has outvoted this member's state. It then serves no data until it is repaired.
-    #[must_use]
-    pub fn has_diverged(&self) -> bool {
-        self.0.diverged.load(Ordering::Relaxed)
+    /// The peers that have stepped aside because they are full.
+    pub(crate) async fn peers_aside(&self) -> BTreeSet<MemberId> {
+        let aside = self.query_core(|core| core.consensus().peers_aside());
+        aside.await.unwrap_or_default()
     }
 
     /// Whether this member is on [trial](kvorum_member::trial). That includes the time before it is in its own member list.
@@ -197,6 +157,9 @@ impl MemberHandle {
 
     pub(crate) fn set_trial_mismatch(&self, matched_revision: i64) {
         self.0.trial_mismatch.get_or_init(|| matched_revision);
+        self.send_core_input(CoreInput::Compared(
+            self.condition().data.max(Data::FailedTrial),
+        ));
     }
 
     /// Whether this member has diverged, or may have. A difference from `asker` does not count, because that member has
@@ -204,7 +167,7 @@ impl MemberHandle {
     pub(crate) fn is_disputed(&self, asker: MemberId) -> bool {
         let has_other_hash = self.0.disputing_peers.lock().iter().any(|id| *id != asker);
         let has_other_digest = self.0.has_dispute.load(Ordering::Relaxed);
-        has_other_hash || has_other_digest || self.has_diverged() || self.is_on_trial()
+        has_other_hash || has_other_digest || self.condition().has_diverged() || self.is_on_trial()
     }
 
     pub(crate) fn set_disputing_peers(&self, peers: &[MemberId]) {
@@ -223,9 +186,8 @@ impl MemberHandle {
     /// Stops serving data. Watch streams end, so that their clients resume on another member.
     pub(crate) fn mark_diverged(&self, index: LogIndex) {
         self.metrics().diverged_index.set(index.0 as f64);
-        self.0.diverged.store(true, Ordering::Relaxed);
-        self.announce_condition();
+        self.change_condition(|it| it.data = Data::Diverged);
         self.watch_handle().stop();
-        self.send_core_input(kvorum_member::core::CoreInput::Diverged);
+        self.send_core_input(CoreInput::Compared(Data::Diverged));
     }
 }

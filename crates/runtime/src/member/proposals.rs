@@ -9,6 +9,7 @@ use kvorum_member::auth::Principal;
 use kvorum_member::check;
 use kvorum_member::cluster::MembershipChange;
 use kvorum_member::compact_when_full::CompactWhenFull;
+use kvorum_member::condition::Resource;
 use kvorum_member::quota::{self, Quota};
 use kvorum_proto::etcdserverpb::AlarmType;
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -186,7 +187,7 @@ impl MemberHandle {
 
     /// Whether the quorum needs a member whose disk is full, which counts as an exhausted quota.
     fn is_held_for_disk(&self) -> bool {
-        self.standing().held_for_disk_of.is_some()
+        self.condition().holds_writes(Resource::Disk)
     }
 
     fn fits_quota(&self, payload: &Payload) -> bool {
@@ -246,7 +247,6 @@ impl MemberHandle {
 
     pub(crate) fn set_disk_space_low(&self, is_low: bool, missing_bytes: u64) {
         (self.0.missing_disk_bytes).store(missing_bytes, Ordering::Relaxed);
-        self.0.is_disk_low.store(is_low, Ordering::Relaxed);
         self.0.was_disk_low.fetch_or(is_low, Ordering::Relaxed);
     }
 

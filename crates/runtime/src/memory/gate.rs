@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvorum_member::apply::RequestError;
-use kvorum_member::consensus::{Standing, StoreFootprint};
+use kvorum_member::condition::{Condition, Resource};
+use kvorum_member::consensus::StoreFootprint;
 use kvorum_metrics::Metrics;
 use kvorum_threads::Mutex;
 use kvorum_transport::ClientBudget;
@@ -26,20 +27,14 @@ pub(crate) struct MemoryPressure {
     is_critical: AtomicBool,
     /// The limit less the use; 0 until it is measured.
     free_bytes: AtomicU64,
-    /// The quorum needs a member that has no memory for more data.
-    is_held: AtomicBool,
-    is_aside: AtomicBool,
     is_on_tmpfs: bool,
     /// Signals that more writes may be admitted. Each waiting write has a receiver.
     relief: watch::Sender<()>,
 }
 
 impl MemoryPressure {
-    pub(crate) fn follow(&self, standing: &Standing) {
-        let is_held = standing.held_for_memory_of.is_some();
-        self.is_held.store(is_held, Ordering::Relaxed);
-        let is_aside = standing.trouble.is_some();
-        self.is_aside.store(is_aside, Ordering::Relaxed);
+    /// Makes the waiting writes ask again.
+    pub(crate) fn wake_writes(&self) {
         self.relief.send_replace(());
     }
 
@@ -128,27 +123,26 @@ impl MemoryGate {
 
     /// Whether a write that adds `bytes()` of data may be proposed now. One that adds none always may.
     #[inline]
-    pub(crate) fn admits_write(&self, bytes: impl FnOnce() -> u64) -> bool {
-        let bytes_max = match self.pressure.is_held.load(Ordering::Relaxed) {
-            true => 0,
-            false => self.write_bytes_max.load(Ordering::Relaxed),
-        };
-        // A member that is aside refuses each proposal in a way that sends the client to another.
-        bytes_max == u64::MAX
-            || bytes() <= bytes_max
-            || self.pressure.is_aside.load(Ordering::Relaxed)
+    pub(crate) fn admits_write(&self, condition: Condition, bytes: impl FnOnce() -> u64) -> bool {
+        let measured_max = self.write_bytes_max.load(Ordering::Relaxed);
+        let bytes_max = condition.write_bytes_max(Resource::Memory, measured_max);
+        bytes_max == u64::MAX || bytes() <= bytes_max
     }
 
     /// Waits until a write that adds `bytes` of data may be proposed.
     ///
     /// # Errors
     /// `TooManyRequests` if memory stays short, or too many writes are waiting.
-    pub(crate) async fn wait_to_write(&self, bytes: u64) -> Result<(), RequestError> {
-        if self.admits_write(|| bytes) {
+    pub(crate) async fn wait_to_write(
+        &self,
+        condition: impl Fn() -> Condition,
+        bytes: u64,
+    ) -> Result<(), RequestError> {
+        if self.admits_write(condition(), || bytes) {
             return Ok(());
         }
         let mut relief = self.pressure.relief.subscribe();
-        let admitted = relief.wait_for(|()| self.admits_write(|| bytes));
+        let admitted = relief.wait_for(|()| self.admits_write(condition(), || bytes));
         // This write already has a receiver, so it is included in the count.
         if self.pressure.relief.receiver_count()
             <= self.plan().waiting_writes_max().min(WAITING_WRITES_MAX)
@@ -170,7 +164,7 @@ impl MemoryGate {
         let own_bytes_max = self.plan().write_bytes_max(needed_bytes);
         // Waiting writes are woken only when the limit has risen, since no other change can admit one.
         if self.write_bytes_max.swap(own_bytes_max, Ordering::Relaxed) < own_bytes_max {
-            self.pressure.relief.send_replace(());
+            self.pressure.wake_writes();
         }
         let (pressure, plan) = (&self.pressure, self.plan());
         (pressure.is_tight).store(needed_bytes >= plan.tight_bytes(), Ordering::Relaxed);
@@ -203,9 +197,9 @@ mod tests {
         let gate = MemoryGate::new(plan, Arc::new(Metrics::new(false)));
         let cx = &mut Context::from_waker(Waker::noop());
         gate.record_need(90 * PERCENT);
-        assert!(gate.admits_write(|| 0));
+        assert!(gate.admits_write(Condition::default(), || 0));
         for (bytes, percent) in [(1000, 89), (100_000, 79)] {
-            let mut write = pin!(gate.wait_to_write(bytes));
+            let mut write = pin!(gate.wait_to_write(Condition::default, bytes));
             assert!(write.as_mut().poll(cx).is_pending());
             gate.record_need(percent * PERCENT);
             assert_eq!(write.poll(cx), Poll::Ready(Ok(())));

@@ -31,7 +31,7 @@ pub(super) async fn handle_hash_kv_request(
     let current_revision = keys.current_revision();
     let hash = if request.header(hashes::BACKGROUND_HEADER).is_none() {
         member.hash_kv(keys, revision).await
-    } else if member.has_diverged() {
+    } else if member.condition().has_diverged() {
         // Its hash must not confirm a peer that has the same wrong data.
         return Err(diverged());
     } else if member.settings().compares_hashes {
@@ -76,7 +76,7 @@ pub(super) async fn handle_digest_request(member: &MemberHandle, request: &HttpR
              requested digest scheme",
         ));
     }
-    if member.has_diverged() {
+    if member.condition().has_diverged() {
         return Err(diverged());
     }
     let digest = member.query_core(move |core| {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kvorum_member::alarm::Alarms;
 use kvorum_member::apply::{ApplyResponse, ClusterState, RequestError};
 use kvorum_member::cluster::Membership;
-use kvorum_member::consensus::ReplicaState;
+use kvorum_member::condition::Role;
 use kvorum_member::core::Core;
 use kvorum_member::lease;
 use kvorum_mvcc::watch::{WatchHubStats, WatchResponseKind};
@@ -80,13 +80,9 @@ pub(crate) fn update_segment_and_checkpoint_gauges(
 }
 
 pub(crate) fn update_replica_gauges(metrics: &Metrics, core: &Core) {
-    let state = core.status().leadership.replica;
-    metrics
-        .is_replica
-        .set(f64::from(state != ReplicaState::Off));
-    metrics
-        .replica_serving
-        .set(f64::from(state == ReplicaState::Serving));
+    let is_serving = core.condition().role == Role::Replica;
+    (metrics.is_replica).set(f64::from(core.consensus().is_replica()));
+    metrics.replica_serving.set(f64::from(is_serving));
     metrics
         .known_replicas
         .set(core.known_replicas().len() as f64);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvorum_member::apply::LocalIdentity;
 use kvorum_member::checkpoint;
 use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
+use kvorum_member::condition::Data;
 use kvorum_member::core::CoreInput;
 use kvorum_member::repair::{self, Defect, IncomingState, RepairError, RepairPlan, RepairRecords};
 use kvorum_proto::ids::{LogIndex, Moment, RequestId};
@@ -210,9 +211,9 @@ impl Simulation {
     /// A member that starts without its repair serves no data, and does not lead.
     pub(super) fn quarantine_if_diverged(&mut self, node_index: NodeIndex) {
         let process = self.nodes[node_index].process.as_mut();
-        if let Some(process) = process.filter(|_| self.damage.diverged.contains_key(&node_index)) {
-            process.upkeep.has_diverged = true;
-            process.input(CoreInput::Diverged);
+        let has_diverged = self.damage.diverged.contains_key(&node_index) && !self.is_recovering;
+        if let Some(process) = process.filter(|_| has_diverged) {
+            process.input(CoreInput::Compared(Data::Diverged));
         }
     }
 

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 
 use kvorum_member::divergence::{
-    HashAudit, HashFacts, HashRound, HashSource, HashVerdict, PeerHash, judge_own_hash, successors,
+    HashAudit, HashFacts, HashRound, HashSource, HashVerdict, PeerHash, judge_own_hash,
+    voters_in_turn,
 };
 use kvorum_mvcc::HashKv;
 use kvorum_proto::ids::{MemberId, Moment};
@@ -40,7 +41,7 @@ impl Simulation {
         let Some(process) = &node.process else {
             return;
         };
-        let mut voters = successors(&process.view.cluster.membership, node.id);
+        let mut voters = voters_in_turn(&process.view.cluster.membership, node.id);
         voters.retain(|id| {
             let peer = self.running_member(*id);
             peer.is_some_and(|peer| self.is_connected(node_index, peer))

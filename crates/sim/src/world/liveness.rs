@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use kvorum_member::core::Core;
+use kvorum_member::condition::Data;
+use kvorum_member::core::{Core, CoreInput};
 use kvorum_proto::ids::{LeaseId, Moment, RequestId, Term};
 
 use super::client::SimClient;
@@ -208,18 +209,16 @@ impl LivenessDrill<'_> {
 
     /// The member's state stays correct, so it returns to service afterwards.
     fn outvote_leader(&mut self) -> Verdict {
-        let set_diverged = |it: &mut Self, has_diverged| {
+        let set_data = |it: &mut Self, data| {
             let process = it.world.nodes[it.leader].process.as_mut();
-            process
-                .expect("this drill kills no member")
-                .upkeep
-                .has_diverged = has_diverged;
+            let process = process.expect("this drill kills no member");
+            process.input(CoreInput::Compared(data));
         };
-        set_diverged(self, true);
+        set_data(self, Data::Diverged);
         self.await_state("a diverged leader must hand over", HANDOVER_MAX, |it| {
             it.world.leader().is_some_and(|leader| leader != it.leader)
         })?;
-        set_diverged(self, false);
+        set_data(self, Data::Sound);
         Ok(())
     }
 
@@ -340,7 +339,7 @@ impl LivenessDrill<'_> {
         if holds {
             return Ok(());
         }
-        let states = self.cores().map(|core| (core.status(), core.standing()));
+        let states = self.cores().map(|core| (core.status(), core.condition()));
         let details = format!("the members are at {:?}", states.collect::<Vec<_>>());
         Err(Violation { property, details })
     }
@@ -399,7 +398,6 @@ impl LivenessDrill<'_> {
     }
 
     fn refuses_clients(&self, member: NodeIndex) -> bool {
-        let process = self.world.nodes[member].process.as_ref();
-        process.is_some_and(|it| it.core.standing().trouble.is_some())
+        self.world.condition(member).aside().is_some()
     }
 }

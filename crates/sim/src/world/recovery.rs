@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint::{self, OpenError};
+use kvorum_member::condition::Data;
+use kvorum_member::core::CoreInput;
 use kvorum_mvcc::{HashKv, StoreReadError, View};
 use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
@@ -46,6 +48,10 @@ impl Simulation {
         self.lags.clear();
         self.cancel_comeback_drill();
         for node in &mut self.nodes {
+            // The final checks need members that serve, and a divergence was only declared.
+            if let Some(process) = &mut node.process {
+                process.input(CoreInput::Compared(Data::Sound));
+            }
             node.hang = None;
             node.slow_until = self.now;
             node.saturated_until = self.now;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kvorum_member::consensus::ReplicaState;
+use kvorum_member::condition::Role;
 use kvorum_proto::raftpb::{Message, MessageType};
 
 use super::drill::FaultDrill;
@@ -53,14 +53,7 @@ impl Simulation {
             return;
         };
         let (history, current) = (&mut self.history, process.published);
-        let own_id = process.core.applied_state().local_identity().member;
-        let listed = process.view.cluster.membership.member(own_id);
-        let is_withholding = match process.core.status().leadership.replica {
-            ReplicaState::Off => listed.is_some_and(|member| member.is_learner),
-            ReplicaState::Unconfirmed => true,
-            ReplicaState::Serving | ReplicaState::Suspended => false,
-        };
-        if is_withholding {
+        if matches!(process.core.condition().role, Role::Learner | Role::Joining) {
             let newest = history.published.keys().next_back().unwrap_or(&1);
             history
                 .withheld

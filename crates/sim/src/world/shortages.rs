@@ -7,7 +7,8 @@
 use std::mem::take;
 use std::time::Duration;
 
-use kvorum_member::consensus::{Resource, Shortage, ShortageNotice, Standing};
+use kvorum_member::condition::{Condition, Resource};
+use kvorum_member::consensus::{Shortage, ShortageNotice};
 use kvorum_member::core::CoreInput;
 use kvorum_proto::ids::Moment;
 
@@ -91,15 +92,10 @@ impl Simulation {
         }
     }
 
-    /// Whether the member admits no write that adds data.
+    /// Whether the member holds writes for any resource.
     pub(super) fn holds_writes(&self, node_index: NodeIndex) -> bool {
-        let standing = self.standing(node_index);
-        standing.held_for_disk_of.is_some() || standing.held_for_memory_of.is_some()
-    }
-
-    fn standing(&self, node_index: NodeIndex) -> Standing {
-        let process = self.nodes[node_index].process.as_ref();
-        process.map(|it| it.core.standing()).unwrap_or_default()
+        let condition = self.condition(node_index);
+        condition.holds_writes(Resource::Disk) || condition.holds_writes(Resource::Memory)
     }
 
     fn make_short(&mut self, node_index: NodeIndex, spare_bytes: u64, length: Duration) {
@@ -137,7 +133,7 @@ impl LivenessDrill<'_> {
         self.world.cuts.clear();
         self.world.nodes.iter_mut().for_each(|it| it.limit = None);
         self.await_state("a member with room must return", RETURN_MAX, |it| {
-            (members.iter()).all(|member| it.world.standing(*member) == Standing::default())
+            (members.iter()).all(|member| it.world.condition(*member) == Condition::default())
         })
     }
 
@@ -198,7 +194,7 @@ impl LivenessDrill<'_> {
         lost.iter()
             .for_each(|it| self.isolate(*it, 10 * RETURN_MAX));
         self.await_state("a needed member must return", RETRIAL_MAX, |it| {
-            it.world.standing(short).trouble.is_none() && it.world.holds_writes(short)
+            it.world.condition(short).aside().is_none() && it.world.holds_writes(short)
         })?;
         self.expect_deletes_through(short)?;
         self.world.cuts.clear();
@@ -235,7 +231,7 @@ impl LivenessDrill<'_> {
         limit.store_bytes = process.view.footprint().of(limit.resource);
         self.await_aside(&[short], VERDICT_MAX)?;
         self.await_state("a member must keep within its margin", RETURN_MAX, |it| {
-            it.world.standing(short).has_left_log
+            it.world.condition(short).has_left_log()
         })?;
         self.is_writing = false;
         self.expect_deletes()?;
@@ -247,7 +243,7 @@ impl LivenessDrill<'_> {
         self.await_state(
             "a member must return once the store has shrunk",
             RETURN_MAX,
-            |it| it.world.standing(short).trouble.is_none(),
+            |it| it.world.condition(short).aside().is_none(),
         )?;
         self.resume_writes(paused);
         self.world.count_event("returns to a store that has shrunk");
@@ -289,13 +285,15 @@ impl LivenessDrill<'_> {
         self.await_state(
             "a full member that is not needed must step aside",
             limit,
-            |it| (short.iter()).all(|member| it.world.standing(*member).trouble.is_some()),
+            |it| (short.iter()).all(|member| it.world.condition(*member).aside().is_some()),
         )
     }
 
     fn await_stop_of_writes(&mut self, limit: Duration) -> Verdict {
         self.await_state("writes must stop while a quorum is short", limit, |it| {
-            (0..it.world.nodes.len()).all(|member| it.world.holds_writes(member))
+            (0..it.world.nodes.len()).all(|member| {
+                it.world.holds_writes(member) || it.world.condition(member).aside().is_some()
+            })
         })
     }
 

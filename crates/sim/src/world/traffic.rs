@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::check;
-use kvorum_member::consensus::{Proposal, RaftRole, ReadToken, ReplicaState};
+use kvorum_member::condition::{Condition, Refusal, Role, Subject};
+use kvorum_member::consensus::{Proposal, RaftRole, ReadToken};
 use kvorum_member::core::CoreInput;
 use kvorum_member::lease;
-use kvorum_member::serving::{MemberCondition, Refusal, Subject};
 use kvorum_mvcc::watch::{self, MessagesAndBytes, StreamId};
 use kvorum_proto::etcdserverpb::{RangeResponse, ResponseHeader, WatchCreateRequest};
 use kvorum_proto::ids::LeaseId;
@@ -64,23 +64,17 @@ impl Simulation {
     /// Returns the member's boot number if it serves all calls.
     pub(super) fn boot_if_serving_data(&self, node_index: NodeIndex) -> Option<u64> {
         self.boot_if_serving(node_index)
-            .filter(|_| self.may_serve(node_index, Subject::Data).is_ok())
+            .filter(|_| self.condition(node_index).may_serve(Subject::Data).is_ok())
     }
 
-    fn may_serve(&self, node_index: NodeIndex, subject: Subject) -> Result<(), Refusal> {
-        let node = &self.nodes[node_index];
-        let process = node.process.as_ref().ok_or(Refusal::Removed)?;
-        // The server opens its port only once it is listed.
-        let listed = process.view.cluster.membership.member(node.id);
-        let is_learner = listed.map_or(node.joins, |it| it.is_learner);
-        let condition = MemberCondition {
-            is_removed: process.is_removed,
-            // The final checks need a member that serves, and the divergence was only declared.
-            has_diverged: process.upkeep.has_diverged && !self.is_recovering,
-            is_joining: self.joins.is_joining(node_index),
-            learner: is_learner.then(|| process.core.status().leadership.replica),
+    /// A member that is down counts as removed.
+    pub(super) fn condition(&self, node_index: NodeIndex) -> Condition {
+        let down = Condition {
+            role: Role::Removed,
+            ..Condition::default()
         };
-        condition.may_serve(subject)
+        let process = self.nodes[node_index].process.as_ref();
+        process.map_or(down, |it| it.core.condition())
     }
 
     /// `counter` counts the calls that read replicas accept.
@@ -90,18 +84,17 @@ impl Simulation {
         subject: Subject,
         counter: &'static str,
     ) -> Result<(), Refusal> {
-        let verdict = self.may_serve(node_index, subject);
+        let condition = self.condition(node_index);
+        let verdict = condition.may_serve(subject);
         let process = self.nodes[node_index].process.as_ref();
-        let replica = process.map(|it| it.core.status().leadership.replica);
-        self.count_event(match (verdict, replica) {
-            (Ok(()), Some(ReplicaState::Serving)) => counter,
-            (Ok(()), _) | (Err(Refusal::Removed), _) => return verdict,
+        let is_replica = process.is_some_and(|it| it.core.consensus().is_replica());
+        self.count_event(match (verdict, condition.role) {
+            (Ok(()), Role::Replica) => counter,
+            (Ok(()), _) | (_, Role::Removed) => return verdict,
             (Err(Refusal::Diverged), _) => "calls refused by diverged members",
-            (Err(Refusal::Learner | Refusal::Joining), Some(ReplicaState::Unconfirmed)) => {
-                "calls refused by unconfirmed replicas"
-            }
-            (Err(Refusal::Learner | Refusal::Joining), _) => "calls refused by learners",
-            (Err(Refusal::SuspendedReplica), _) => "calls refused by suspended replicas",
+            (_, Role::SuspendedReplica) => "calls refused by suspended replicas",
+            _ if is_replica => "calls refused by unconfirmed replicas",
+            _ => "calls refused by learners",
         });
         verdict
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use kvorum_member::consensus::Resource;
 use kvorum_member::core::CoreInput;
-use kvorum_member::divergence::{HANDOVER_TIMEOUT, successors};
 use kvorum_member::reconfiguration::{Contact, PROMOTION_INTERVAL};
 use kvorum_proto::ids::{MemberId, Moment};
 
@@ -22,10 +21,6 @@ pub(super) struct Upkeep {
     /// Whether the link to each peer is up, and since when.
     links: BTreeMap<MemberId, (bool, Moment)>,
     promotes_at: Moment,
-    pub(super) has_diverged: bool,
-    /// The successors that a diverged leader has yet to ask, last first.
-    successors: Vec<MemberId>,
-    hands_over_at: Moment,
     /// The resource that is short and its margin, as last told to the core.
     pub(super) shortage: Option<(Resource, u64)>,
 }
@@ -45,6 +40,7 @@ impl Simulation {
         if self.config.has_operator || self.joins.is_active {
             self.observe_links(node_index);
         }
+        self.report_joining(node_index);
         self.measure_resources(node_index);
         if self.config.drill == Some(super::FaultDrill::Replicas) {
             self.run_trial(node_index);
@@ -52,7 +48,9 @@ impl Simulation {
         if self.is_recovering || !self.config.has_random_faults {
             return;
         }
-        self.hand_over_if_diverged(node_index);
+        if self.is_leader(node_index) && self.condition(node_index).has_diverged() {
+            self.count_event("ticks of diverged leaders");
+        }
         self.compare_own_hash(node_index);
         if self.config.promotes_learners {
             self.promote_caught_up_learners(node_index);
@@ -98,26 +96,11 @@ impl Simulation {
             .links = links;
     }
 
-    fn hand_over_if_diverged(&mut self, node_index: NodeIndex) {
-        let (is_leader, node) = (self.is_leader(node_index), &mut self.nodes[node_index]);
-        let Some(process) = &mut node.process else {
-            return;
-        };
-        let upkeep = &mut process.upkeep;
-        if !upkeep.has_diverged || !is_leader {
-            return upkeep.successors.clear();
-        }
-        if self.now < upkeep.hands_over_at {
-            return;
-        }
-        if upkeep.successors.is_empty() {
-            upkeep.successors = successors(&process.view.cluster.membership, node.id);
-            upkeep.successors.reverse();
-        }
-        if let Some(to) = upkeep.successors.pop() {
-            upkeep.hands_over_at = self.now + HANDOVER_TIMEOUT;
-            process.input(CoreInput::TransferLeader(to));
-            self.count_event("handovers by diverged leaders");
+    /// Tells the core what the server's admission does.
+    fn report_joining(&mut self, node_index: NodeIndex) {
+        let is_joining = self.joins.is_joining(node_index);
+        if let Some(process) = &mut self.nodes[node_index].process {
+            process.input(CoreInput::Joining(is_joining));
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvorum_member::divergence::{
-    HashAudit, HashFacts, HashSource, HashVerdict, PeerHash, judge_own_hash, successors,
+    HashAudit, HashFacts, HashSource, HashVerdict, PeerHash, judge_own_hash, voters_in_turn,
 };
 use kvorum_proto::ids::{LogIndex, MemberId, Moment};
 
@@ -67,7 +67,7 @@ impl Auditors {
         let view = self.cluster.members[member].apply.read_view();
         let (local, membership, keys) =
             (member_id_at(member), &view.cluster.membership, &view.keys);
-        let mut voters = successors(membership, local);
+        let mut voters = voters_in_turn(membership, local);
         voters
             .retain(|id| !self.down.contains(&place(*id)) && !self.outvoted.contains(&place(*id)));
         let sources = Vec::from_iter(voters.iter().map(|&id| HashSource {

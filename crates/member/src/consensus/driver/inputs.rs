@@ -41,6 +41,7 @@ impl Consensus {
         self.check_disk();
         self.check_shortage();
         self.check_link();
+        self.hand_over_if_diverged();
         self.announce_replica_if_due();
         self.follow_leader_priorities();
         self.abandon_proposals_of_former_leaders();
@@ -95,9 +96,9 @@ impl Consensus {
     /// Queues a proposal for the next poll, unless the member is overloaded.
     pub(super) fn queue_proposal(&mut self, id: RequestId, entry: eraftpb::Entry) {
         let proposer = Proposer::Local(id);
+        let condition = self.condition();
         // A full member's own witness lets it free space.
-        let is_exempt = id == RequestId(0) && !self.standing().has_left_log;
-        if self.trouble().is_some() && !is_exempt {
+        if condition.has_left_log() || condition.aside().is_some() && id != RequestId(0) {
             return self.reject_proposal(proposer, RejectReason::SteppedAside);
         }
         self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, proposer, entry, None);

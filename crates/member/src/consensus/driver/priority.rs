@@ -5,17 +5,10 @@ use raft::eraftpb::Message;
 
 use super::super::leader_priority::DueMove;
 use super::super::notice::Notice;
-use super::super::{
-    DiskCondition, LEADER_PRIORITY_DEFAULT, PENDING_APPLY_ENTRIES_MAX, convert, link_probe,
-};
+use super::super::{LEADER_PRIORITY_DEFAULT, PENDING_APPLY_ENTRIES_MAX, convert, link_probe};
 use super::{Consensus, to_send_output};
 
 impl Consensus {
-    /// From now on, no leader hands over to this member because of its priority.
-    pub fn mark_diverged(&mut self) {
-        self.has_diverged = true;
-    }
-
     pub(super) fn follow_leader_priorities(&mut self) {
         let leader = MemberId(self.node.raft.leader_id);
         let is_new = leader.0 != raft::INVALID_ID && self.preference.on_leader(leader);
@@ -44,8 +37,7 @@ impl Consensus {
         let raft = &self.node.raft;
         let is_busy = raft.lead_transferee.is_some()
             || raft.prs().iter().any(|(_, it)| it.pending_snapshot != 0);
-        let can_lead = !self.shortage.is_peer_short(due.to);
-        (self.is_leader() && self.leadership.settled && !is_busy && can_lead).then_some(due)
+        (self.is_leader() && self.leadership.settled && !is_busy).then_some(due)
     }
 
     pub(crate) fn move_leadership(&mut self, DueMove { to, .. }: DueMove) {
@@ -91,24 +83,19 @@ impl Consensus {
     fn announce_priority(&mut self, leader: MemberId) {
         // The leader assumes the default priority, so silence says the same, unless this member has diverged and must
         // say 0.
-        let has_news = self.config.leader_priority != LEADER_PRIORITY_DEFAULT || self.has_diverged;
+        let (condition, own) = (self.condition(), self.config.leader_priority);
+        let has_news = own != LEADER_PRIORITY_DEFAULT || condition.has_diverged();
         if !has_news || leader.0 == raft::INVALID_ID || self.is_leader() {
             return;
         }
         let log = &self.node.raft.raft_log;
-        let is_unfit = self.has_diverged
+        let is_unfit = !condition.may_lead()
             || self.is_memory_critical
-            || self.trouble().is_some()
             || !self.may_campaign()
             || log.committed - log.applied > PENDING_APPLY_ENTRIES_MAX
-            || self.disk.condition() != DiskCondition::Working
             || self.disk.was_too_slow_to_lead(self.now)
             || self.link.was_too_slow_to_lead();
-        let priority = if is_unfit {
-            0
-        } else {
-            self.config.leader_priority
-        };
+        let priority = if is_unfit { 0 } else { own };
         self.send_notice(Notice::Priority(priority), leader);
     }
 }

@@ -308,6 +308,9 @@ impl Consensus {
         if current == before {
             return;
         }
+        if before.leader.0 != raft::INVALID_ID {
+            self.leader_lost_at = Some(self.now);
+        }
         if (current.term, current.leader) != (before.term, before.leader) {
             // A read index request sent under another leader may never be answered.
             self.reads.abandon_read_index_round();

@@ -7,6 +7,7 @@ use raft::eraftpb;
 
 use super::super::ConsensusOutput;
 use super::Consensus;
+use crate::condition::Reason;
 
 impl Consensus {
     /// Whether this entry would remove the local member.
@@ -32,10 +33,8 @@ impl Consensus {
         if let Some((_, removal)) = self.queued.front_mut() {
             removal.needs_handover = false;
         }
-        let voters = self.other_voters();
-        if let Some(successor) = voters.max_by_key(|it| (it.rank_as_successor(), it.is_active)) {
-            tracing::info!(to = %successor.member, "transferring leadership before this member is removed");
-            self.node.transfer_leader(successor.member.0);
+        if let Some(to) = self.hand_over(Reason::MustLeave) {
+            tracing::info!(%to, "transferring leadership before this member is removed");
         }
     }
 

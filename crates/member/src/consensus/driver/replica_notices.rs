@@ -7,7 +7,6 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::super::convert;
 use super::super::notice::{Notice, REPLICA_MARK};
-use super::super::replicas::ReplicaState;
 use super::{Consensus, to_send_output};
 
 impl Consensus {
@@ -17,14 +16,6 @@ impl Consensus {
         let own = self.is_replica().then_some(self.config.member);
         let announced = self.announced_replicas.iter().copied().chain(own);
         announced.filter(|id| learners.contains(&id.0)).collect()
-    }
-
-    pub(super) fn replica_state(&self) -> ReplicaState {
-        if self.is_replica() {
-            self.leader_support.state()
-        } else {
-            ReplicaState::Off
-        }
     }
 
     pub(super) fn announce_replica_if_due(&mut self) {
@@ -71,7 +62,7 @@ impl Consensus {
         self.send_notice(Notice::Announcement, leader);
         self.leader_support
             .on_unconfirmed_leader(self.now, self.config.election_ticks as u64);
-        if self.leader_support.state() == ReplicaState::Unconfirmed {
+        if self.leader_support.role().is_none() {
             // A replica that was never confirmed has no clients yet, so it may follow any leader, like an ordinary
             // learner.
             return true;
@@ -117,7 +108,8 @@ impl Consensus {
         self.outputs.push_back(to_send_output(message));
     }
 
-    pub(super) fn is_replica(&self) -> bool {
+    /// Whether this member is a learner that is meant to serve, even if no leader has confirmed that yet.
+    pub fn is_replica(&self) -> bool {
         self.config.serves_as_learner && !self.node.raft.promotable()
     }
 }

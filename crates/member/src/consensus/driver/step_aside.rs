@@ -1,5 +1,7 @@
 //! Carries out the decisions of `disk_health`, `shortage` and `link_health`, for a member that cannot keep up.
 
+use std::collections::BTreeSet;
+
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{AlarmRequest, InternalRaftRequest, RequestHeader};
 use kvorum_proto::ids::{LogIndex, MemberId, RequestId};
@@ -9,34 +11,25 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::super::disk_health::DiskAction;
 use super::super::shortage::{LogFacts, TrialAction};
-use super::super::{
-    ConsensusOutput, DiskCondition, Resource, ShortageNotice, Standing, StoreFootprint, Trouble,
-};
+use super::super::{ConsensusOutput, PeerProgress, Resource, ShortageNotice, StoreFootprint};
 use super::Consensus;
+use crate::condition::{Disk, Reason, choose_successor};
 use crate::quota;
 
 impl Consensus {
-    /// Why this member has stepped aside, if it has. It then refuses proposals and reads.
-    pub fn trouble(&self) -> Option<Trouble> {
-        let is_hung = self.disk.condition() == DiskCondition::Bypassed;
-        is_hung
-            .then_some(Trouble::HungDisk)
-            .or(self.shortage.trouble())
+    /// The member for whose sake writes are held, because it lacks `resource`. It may be this one.
+    pub fn needed_member(&self, resource: Resource) -> Option<MemberId> {
+        self.shortage.holder(resource, self.config.member)
     }
 
-    /// Whether this member and its peers keep up.
-    pub fn standing(&self) -> Standing {
-        let (disk, local) = (self.disk.condition(), self.config.member);
-        Standing {
-            disk,
-            are_commits_stalled: self.disk.are_commits_stalled(),
-            trouble: self.trouble(),
-            has_left_log: disk == DiskCondition::Bypassed || self.shortage.has_left_log(),
-            held_for_disk_of: self.shortage.holder(Resource::Disk, local),
-            held_for_memory_of: self.shortage.holder(Resource::Memory, local),
-            is_quorum_short: self.shortage.is_quorum_short(),
-            peers_aside: self.shortage.peers_aside(),
-        }
+    /// Whether this member is full, and those with room are no quorum even if all of them run.
+    pub fn is_quorum_short(&self) -> bool {
+        self.shortage.is_quorum_short()
+    }
+
+    /// The peers that have stepped aside because they are full.
+    pub fn peers_aside(&self) -> BTreeSet<MemberId> {
+        self.shortage.peers_aside()
     }
 
     /// Tells the rule for shortages the size of the store, if it needs that.
@@ -62,10 +55,10 @@ impl Consensus {
             // A learner must cost the voters nothing, so it waits for their next write.
             Some(DiskAction::AppendWitness) if !self.node.raft.promotable() => {}
             Some(DiskAction::AppendWitness) => self.propose_witness(),
-            Some(DiskAction::HandOver) => self.hand_over(
-                "disk is hung or much slower than those of its peers",
-                |_, _| true,
-            ),
+            Some(DiskAction::HandOver) => {
+                let cause = "disk is hung or much slower than those of its peers";
+                warn_of_handover(self.hand_over(Reason::MustLeave), cause);
+            }
             None => {}
         }
     }
@@ -88,10 +81,9 @@ impl Consensus {
             applied: raft.raft_log.applied,
         };
         match self.shortage.update(self.now, facts) {
-            // Unlike a hung leader, this one works, so a handover that is likely to fail would only delay deletes.
-            Some(TrialAction::HandOver) => self.hand_over("disk or memory is full", |it, id| {
-                !it.shortage.is_peer_short(id) && it.retention.is_present(it.now, id.0, &it.config)
-            }),
+            Some(TrialAction::HandOver) => {
+                warn_of_handover(self.hand_over(Reason::Unfit), "disk or memory is full");
+            }
             Some(TrialAction::ProposeWitness) => self.propose_witness(),
             None => {}
         }
@@ -114,11 +106,10 @@ impl Consensus {
         let Some(overdue) = overdue.filter(|it| it.0 > raft.raft_log.committed) else {
             return;
         };
-        let mut starved = Vec::from_iter(self.other_voters().filter(|it| {
-            it.matched < overdue
-                && !self.link.had_trouble(it.member)
-                && self.retention.is_present(now, it.member.0, &self.config)
-        }));
+        let is_starved = |it: &PeerProgress| {
+            it.matched < overdue && it.is_present && !self.link.had_trouble(it.member)
+        };
+        let mut starved = Vec::from_iter(self.other_voters().filter(is_starved));
         // Another leader helps only if the starved followers can elect one and commit without this member.
         if !(raft.prs()).has_quorum(&starved.iter().map(|it| it.member.0).collect()) {
             return;
@@ -126,8 +117,9 @@ impl Consensus {
         // A voter rejects a candidate whose log is shorter than its own, so pick a follower with the longest log.
         let longest = starved.iter().map(|it| it.matched).max();
         starved.retain(|it| Some(it.matched) == longest);
-        let is_fit = |_: &Self, id| starved.iter().any(|it| it.member == id);
-        if let Some(successor) = self.choose_successor("link is too slow for its entries", is_fit) {
+        if let Some(successor) = choose_successor(Reason::MustLeave, starved, self.last_successor) {
+            warn_of_handover(Some(successor), "link is too slow for its entries");
+            self.last_successor = successor;
             self.link.on_handover();
             // A transfer would first send the overdue entries. Stepping down is too slow as well, because each
             // late append resets the followers' election timers.
@@ -168,7 +160,7 @@ impl Consensus {
         if append.commit > append.index {
             self.shortage.on_commit_without_this_member();
         }
-        if self.disk.condition() == DiskCondition::Bypassed {
+        if self.disk.condition() == Disk::Bypassed {
             // The entries would pile up in memory for as long as the disk hangs.
             return false;
         }
@@ -231,30 +223,26 @@ impl Consensus {
         self.queue_proposal(RequestId(0), entry);
     }
 
-    fn hand_over(&mut self, reason: &str, may_succeed: impl Fn(&Self, MemberId) -> bool) {
-        if let Some(successor) = self.choose_successor(reason, may_succeed) {
-            self.node.transfer_leader(successor.0);
+    /// A transfer that fails ends after an election timeout, and then the next voter gets its turn.
+    pub(super) fn hand_over_if_diverged(&mut self) {
+        if self.condition().has_diverged()
+            && self.node.raft.lead_transferee.is_none()
+            && let Some(to) = self.hand_over(Reason::Divergence)
+        {
+            tracing::info!(%to, "transferring leadership because this member has diverged");
         }
     }
 
-    /// Picks the voter that has stored the most. Among equals, a retry picks another one.
-    fn choose_successor(
-        &mut self,
-        reason: &str,
-        may_succeed: impl Fn(&Self, MemberId) -> bool,
-    ) -> Option<MemberId> {
-        let voters = self
-            .other_voters()
-            .filter(|it| may_succeed(self, it.member));
-        let is_untried = |member: MemberId| Some(member) != self.last_successor;
-        let successor = voters.max_by_key(|it| (it.rank_as_successor(), is_untried(it.member)))?;
-        tracing::warn!(
-            to = %successor.member,
-            "transferring leadership because this member's {reason}"
-        );
-        self.last_successor = Some(successor.member);
-        self.last_successor
+    /// Starts a transfer, if this member leads and finds a successor.
+    pub(super) fn hand_over(&mut self, reason: Reason) -> Option<MemberId> {
+        self.last_successor = choose_successor(reason, self.other_voters(), self.last_successor)?;
+        self.node.transfer_leader(self.last_successor.0);
+        Some(self.last_successor)
     }
+}
+
+fn warn_of_handover(to: Option<MemberId>, cause: &str) {
+    to.inspect(|to| tracing::warn!(%to, "transferring leadership because this member's {cause}"));
 }
 
 /// Deletes and compactions take no memory, so they reach a member that has no margin left.

@@ -46,6 +46,8 @@ fn lead(preference: &mut LeaderPreference, cluster: Cluster) -> Option<(u64, u64
             is_learner: member == LEARNER,
             matched: LogIndex(committed.saturating_sub(cluster.lag)),
             is_active: true,
+            is_present: true,
+            is_sick: false,
             priority: preference.priority_of(member),
         });
         preference.end_round(cluster.priorities[0], &peers, LogIndex(committed));

@@ -38,7 +38,7 @@ impl Follower {
         member.tick(GRACE_TICKS + 1);
         (member.log.last, member.log.committed) = (11, 11);
         member.tick(1);
-        assert!(member.rule.trouble().is_some());
+        assert!(member.rule.is_aside());
         member
     }
 
@@ -141,7 +141,7 @@ fn member_with_room_again_refuses_clients_until_it_has_caught_up() {
     member.rule.on_measured(Resource::Disk, None);
     member.log.committed = 50;
     member.tick(100);
-    assert_eq!(member.rule.trouble(), Some(Trouble::FullDisk));
+    assert_eq!(member.rule.supply(Resource::Disk, LOCAL), Supply::Aside);
     assert!(member.rule.takes_append(50, true, |_| 1000));
     member.log.last = 50;
     member.tick(1);

@@ -3,9 +3,10 @@
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::raftpb::{ConfChange, ConfChangeType, Message, MessageType};
 
-use super::super::{Consensus, ConsensusInput, Leadership, ReplicaState};
+use super::super::{Consensus, ConsensusInput, Leadership};
 use super::cluster::RaftTestCluster;
 use super::member::{TestMember, config};
+use crate::condition::Role;
 
 /// Member 1 is the sole voter, and member 2 a learner that has not heard from it yet.
 pub(super) fn voter_and_learner(serves_as_learner: bool) -> RaftTestCluster {
@@ -48,11 +49,11 @@ fn withhold_notices(cluster: &mut RaftTestCluster, to: u64) -> Vec<Message> {
 
 #[test]
 fn sole_voter_skips_the_read_index_unless_its_learner_is_a_replica() {
-    for (serves, state) in [(false, ReplicaState::Off), (true, ReplicaState::Serving)] {
+    for (serves, state) in [(false, Role::Learner), (true, Role::Replica)] {
         let mut cluster = voter_and_learner(serves);
         cluster.tick();
         assert_eq!(leadership(&cluster, 0).alone, !serves);
-        assert_eq!(leadership(&cluster, 1).replica, state);
+        assert_eq!(cluster.members[1].consensus.condition().role, state);
     }
 }
 
@@ -72,10 +73,13 @@ fn replica_that_has_served_applies_nothing_until_the_next_leader_confirms() {
     cluster.members[0].restart();
     withhold_notices(&mut cluster, 1);
     assert_eq!(cluster.members[1].applied, before);
-    assert_eq!(leadership(&cluster, 1).replica, ReplicaState::Suspended);
+    assert_eq!(
+        cluster.members[1].consensus.condition().role,
+        Role::SuspendedReplica
+    );
 
     (0..2).for_each(|_| cluster.tick());
-    assert_eq!(leadership(&cluster, 1).replica, ReplicaState::Serving);
+    assert_eq!(cluster.members[1].consensus.condition().role, Role::Replica);
     assert!(cluster.members[1].applied.len() > before.len());
 }
 
@@ -86,7 +90,7 @@ fn replica_ignores_the_confirmation_of_a_former_leader() {
     cluster.members[0].restart();
     withhold_notices(&mut cluster, 1);
     cluster.deliver(late);
-    assert_eq!(leadership(&cluster, 1).replica, ReplicaState::Unconfirmed);
+    assert_eq!(cluster.members[1].consensus.condition().role, Role::Learner);
 }
 
 /// The voter leads the same term twice. Its learner must keep neither entries nor a confirmation from the first time.

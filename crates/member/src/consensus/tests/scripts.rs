@@ -191,7 +191,7 @@ fn run_member_command(
             member.consensus.require_history_check(),
         )),
         "status" => print_line(render::format_status(id, &member.consensus)),
-        "disk" => print_line(format!("{id}: {:?}", member.consensus.standing().disk)),
+        "disk" => print_line(format!("{id}: {:?}", member.consensus.condition().disk)),
         "log" => print_line(render::format_log_bounds(id, &member.consensus)),
         "wal-starts" => {
             let first = LogIndex(command.numeric_argument(1));

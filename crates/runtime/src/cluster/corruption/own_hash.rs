@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvorum_member::divergence::{
-    HashAudit, HashFacts, HashRound, HashSource, HashVerdict, judge_own_hash, successors,
+    HashAudit, HashFacts, HashRound, HashSource, HashVerdict, judge_own_hash, voters_in_turn,
 };
 use kvorum_proto::ids::{LogIndex, MemberId};
 use tokio::time::sleep;
@@ -78,8 +78,7 @@ async fn gather_facts(member: &MemberHandle) -> Option<HashFacts> {
     });
     let loaded_at = loaded_at.await?;
     let view = member.read_view();
-    // Each member begins with another voter, so that they share the work.
-    let mut voters = successors(&view.cluster.membership, member.identity().member);
+    let mut voters = voters_in_turn(&view.cluster.membership, member.identity().member);
     voters.retain(|id| member.is_peer_reachable(*id));
     Some(HashFacts {
         loaded_at,

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kvorum_member::divergence::{HANDOVER_TIMEOUT, successors};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -10,7 +9,6 @@ use super::alarm;
 use super::digest::compare_digests_until_outvoted;
 use super::own_hash::compare_hashes_until_outvoted;
 use crate::MemberHandle;
-use crate::cluster::leader_transfer;
 use crate::disk::defects::DefectRecorder;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,7 +20,7 @@ pub async fn watch_for_divergence(member: MemberHandle, defects: DefectRecorder)
     if member.trial_mismatch().is_some() {
         return;
     }
-    if member.has_diverged() {
+    if member.condition().has_diverged() {
         let is_hash_verdict = spawn_blocking(move || defects.has_hash_verdict()).await;
         return quarantine(&member, is_hash_verdict.unwrap_or(false)).await;
     }
@@ -40,8 +38,9 @@ pub async fn watch_for_divergence(member: MemberHandle, defects: DefectRecorder)
     // but serves no data.
     if recorded.await.unwrap_or(false) && has_sender {
         if is_hash_verdict {
-            // This spares the cluster an election.
-            hand_over_leadership(&member).await;
+            // A diverged leader hands over by itself. Waiting for that spares the cluster an election.
+            let handed_over = member.wait_for_leader(|it| it != member.identity().member);
+            let _ = timeout(2 * settings.election_timeout, handed_over).await;
         }
         let reason = "this member has diverged; start it again to repair it from a peer";
         return member.stop_on_disk_failure(reason.to_owned());
@@ -49,27 +48,12 @@ pub async fn watch_for_divergence(member: MemberHandle, defects: DefectRecorder)
     quarantine(&member, is_hash_verdict).await;
 }
 
-/// Keeps a diverged member from leading. After a verdict of the digest it also raises the alarm, once per start, so that an
-/// operator can disarm it to let the healthy majority write again. The default comparison of hashes never stops a cluster.
+/// After a verdict of the digest, raises the alarm. It does so once per start, so that an operator can disarm it to let the
+/// healthy majority write again. The default comparison of hashes never stops a cluster.
 async fn quarantine(member: &MemberHandle, is_hash_verdict: bool) {
-    let mut needs_alarm = !is_hash_verdict;
-    while !member.is_stopping() {
-        let local = member.identity().member;
-        needs_alarm = needs_alarm && !alarm::raise_corrupt_alarm(member, local).await;
-        hand_over_leadership(member).await;
-        // The alarm needs a quorum, and this member may be elected again, so both are repeated.
+    let raise = || alarm::raise_corrupt_alarm(member, member.identity().member);
+    // The alarm needs a quorum, so it is repeated.
+    while !is_hash_verdict && !member.is_stopping() && !raise().await {
         sleep(RETRY_INTERVAL).await;
-    }
-}
-
-async fn hand_over_leadership(member: &MemberHandle) {
-    let cluster = member.read_view().cluster;
-    for successor in successors(&cluster.membership, member.identity().member) {
-        // This is checked before each successor, because the previous transfer may have
-        // succeeded.
-        if member.is_leader() {
-            let transfer = leader_transfer::transfer_leadership(member, successor);
-            let _ = timeout(HANDOVER_TIMEOUT, transfer).await;
-        }
     }
 }

@@ -201,7 +201,7 @@ impl CoreThread {
 
     fn on_leadership_change(&mut self, leadership: Leadership) {
         self.published.set_leadership(&leadership);
-        self.published.refuse_watches_while_cut_off();
+        self.act_on_condition();
         measure::update_replica_gauges(self.published.metrics(), &self.core);
         // A member with read replicas, or one that is not a settled leader, counts as having peers too.
         self.has_no_peers = leadership.alone;
@@ -243,7 +243,10 @@ impl CoreThread {
                     sink(entries);
                 }
             }
-            ApplyEffect::MembershipChanged => self.membership_changed = true,
+            ApplyEffect::MembershipChanged => {
+                self.membership_changed = true;
+                self.act_on_condition();
+            }
             ApplyEffect::CompactionFinished { revision, hash, .. } => {
                 let metrics = self.published.metrics();
                 metrics.compaction_last.set(unix_seconds() as f64);

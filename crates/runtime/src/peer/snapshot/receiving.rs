@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use kvorum_member::consensus::{StoreFootprint, Trouble};
+use kvorum_member::condition::Trouble;
+use kvorum_member::consensus::StoreFootprint;
 use kvorum_member::disk_space;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::progress::Progress;
@@ -102,7 +103,7 @@ fn check_memory(links: &PeerLinks, request: &HttpRequest) -> Result<(), Snapshot
             memory_bytes,
         }),
         // etcd and older releases do not say.
-        None => local.published.stepped_aside() != Some(Trouble::FullMemory),
+        None => local.published.condition().aside() != Some(Trouble::FullMemory),
     };
     fits.then_some(()).ok_or_else(|| {
         let text = "not enough memory for the snapshot; raise this member's memory limit, or delete keys and compact";
