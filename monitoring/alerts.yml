@@ -45,6 +45,20 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} has stepped aside ({{ $labels.cause }}), and serves no clients."
+      - alert: KvorumWritesHeld
+        expr: kvorum_condition{space="full-but-needed"} or kvorum_condition{memory="full-but-needed"}
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is full, and the quorum needs it, so writes that add data fail."
+      - alert: KvorumNoCommits
+        expr: max by (job) (kvorum_condition{quorum="stalled"})
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has a leader, but no quorum stores new writes."
       - alert: KvorumUnstableLeadership
         expr: sum by (job) (resets(etcd_server_is_leader[15m])) >= 4
         for: 0s

@@ -34,3 +34,20 @@ tests:
           - exp_labels: { instance: a, cause: full-disk, severity: critical }
             exp_annotations: { summary: "a has stepped aside (full-disk), and serves no clients." }
       - { eval_time: 13m, alertname: KvorumSteppedAside }
+  - interval: 1m
+    input_series:
+      - { series: 'kvorum_condition{job="k",instance="a",quorum="working",space="enough"}', values: 1x4 stale }
+      - { series: 'kvorum_condition{job="k",instance="a",quorum="stalled",space="full-but-needed"}', values: _x5 1x5 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: KvorumWritesHeld }
+      - { eval_time: 4m, alertname: KvorumNoCommits }
+      - eval_time: 7m
+        alertname: KvorumWritesHeld
+        exp_alerts:
+          - exp_labels: { job: k, instance: a, quorum: stalled, space: full-but-needed, severity: critical }
+            exp_annotations: { summary: "a is full, and the quorum needs it, so writes that add data fail." }
+      - eval_time: 7m
+        alertname: KvorumNoCommits
+        exp_alerts:
+          - exp_labels: { job: k, severity: critical }
+            exp_annotations: { summary: "k has a leader, but no quorum stores new writes." }

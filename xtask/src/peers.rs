@@ -516,6 +516,8 @@ fn install_browser(directory: &Path) -> Result<()> {
     apt_install_if_command_missing("chromium", &["chromium"])?;
     // The browser tests use strace to slow down a member's disk.
     apt_install_if_command_missing("strace", &["strace"])?;
+    // A btrfs quota is the one that binds root too, and that the free space does not show.
+    apt_install_if_command_missing("btrfs", &["btrfs-progs"])?;
     install_node_packages(directory, &root().join("crates/dashboard/web"))?;
     let chromium = output(Command::new("sh").args(["-c", "command -v chromium"]))?;
     Ok(std::os::unix::fs::symlink(

@@ -15,6 +15,7 @@ use crate::root;
 
 mod backup_bugs;
 mod bugs;
+mod condition_bugs;
 mod hash_bugs;
 mod history_bugs;
 mod priority_bugs;
@@ -70,6 +71,7 @@ fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
         hash_bugs::BUGS,
         start_bugs::BUGS,
         shortage_bugs::BUGS,
+        condition_bugs::BUGS,
     ]
     .into_iter();
     (1..).zip(lists.flat_map(|list| list.chunk_by(|one, next| one.name == next.name)))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kvorum_member::condition::Trouble;
+use kvorum_member::condition::{Condition, Resource, Trouble};
 use serde::{Deserialize, Serialize};
 
 use crate::report::{HexMemberId, MemberStatusReport, VersionReport};
@@ -137,6 +137,8 @@ pub enum FailureReason {
     Restoring,
     /// It has no data, and waits to be added.
     Joining,
+    /// Its data is damaged or has diverged, and it is fetching that of a peer.
+    Repairing,
     /// The response was not understood.
     BadAnswer,
     /// Any other error.
@@ -152,6 +154,7 @@ impl FailureReason {
         let patterns = [
             ("waiting to restore", Self::Restoring),
             ("waiting to join", Self::Joining),
+            ("waiting to be repaired", Self::Repairing),
             ("certificate", Self::Certificate),
             ("tls:", Self::Certificate),
             ("lookup", Self::UnknownName),
@@ -216,11 +219,14 @@ impl ClusterFacts {
 
     /// Whether some member may run etcd, and so need a defragmentation after a compaction.
     pub(crate) fn may_have_official_member(&self) -> bool {
-        let is_kvorum = |it: &MemberFacts| {
-            it.upkeep().is_some() || it.versions.as_ref().is_some_and(|it| it.kvorum.is_some())
-        };
         let mut answering = self.members.iter().filter(|it| it.failure.is_none());
-        !answering.all(is_kvorum)
+        !answering.all(MemberFacts::runs_kvorum)
+    }
+
+    /// Whether the leader may run etcd, which sends no snapshot to a member that has left the log.
+    pub(crate) fn may_have_official_leader(&self) -> bool {
+        let leader = self.own.leader.and_then(|id| self.member(id));
+        self.may_have_official_member() && !leader.is_some_and(MemberFacts::runs_kvorum)
     }
 
     pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberFacts> {
@@ -251,7 +257,7 @@ impl ClusterFacts {
 
     /// Whether one full voter stops the writes of the others, as it does if they are nearly full too.
     pub(crate) fn is_held_for_memory(&self) -> bool {
-        self.reports().any(|it| it.is_held_for_memory)
+        (self.reports()).any(|it| it.condition().holds_writes(Resource::Memory))
     }
 
     pub(crate) fn leader_report(&self) -> Option<&MemberStatusReport> {
@@ -272,8 +278,20 @@ impl MemberFacts {
         self.live.as_ref().is_some_and(|it| it.leader.is_some())
     }
 
+    fn runs_kvorum(&self) -> bool {
+        self.upkeep().is_some() || self.versions.as_ref().is_some_and(|it| it.kvorum.is_some())
+    }
+
+    /// A member that tells nothing counts as healthy here, and the checks of its links judge it.
+    pub(crate) fn condition(&self) -> Condition {
+        self.live
+            .as_ref()
+            .map(MemberStatusReport::condition)
+            .unwrap_or_default()
+    }
+
     pub(crate) fn stepped_aside(&self) -> Option<Trouble> {
-        self.live.as_ref()?.stepped_aside
+        self.condition().aside()
     }
 
     /// Whether the member has failed to answer, and that failure is confirmed.

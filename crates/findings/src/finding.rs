@@ -39,6 +39,8 @@ pub enum Health {
     CutOff,
     /// It has stopped for `--kvorum-restore`.
     Restoring,
+    /// It is fetching a peer's data in place of its own.
+    Repairing,
     /// It waits to be added or promoted.
     Joining,
     /// Its disk hangs.

@@ -7,6 +7,7 @@ mod checks;
 mod facts;
 mod finding;
 mod links;
+mod member_health;
 mod metrics_page;
 mod overview;
 pub mod report;

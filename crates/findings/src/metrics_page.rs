@@ -1,5 +1,9 @@
 //! Reads gauges from the text of `/metrics`, which a member serves even without a quorum or a login.
 
+use kvorum_member::condition::Condition;
+use serde::Deserialize as _;
+use serde::de::value::{Error, MapDeserializer};
+
 pub(crate) const EXPIRY_WARNING_DAYS: f64 = 30.0;
 
 /// A page in Prometheus' text format, without timestamps.
@@ -34,6 +38,14 @@ impl MetricsPage {
                 value.parse().ok()?,
             ))
         })
+    }
+
+    /// The member's condition; `None` from etcd and from Kvorum 0.4.
+    #[must_use]
+    pub fn condition(&self) -> Option<Condition> {
+        let (states, _) = self.series("kvorum_condition", Condition::ASPECTS).next()?;
+        let fields = Condition::ASPECTS.into_iter().zip(states);
+        Condition::deserialize(MapDeserializer::<_, Error>::new(fields)).ok()
     }
 
     /// The certificate files that `doctor` warns of, as a list for people.

@@ -3,14 +3,13 @@
 //! The checks tolerate a few seconds of trouble, but operators use this overview to decide whether to stop a member.
 //! So a member counts as healthy only if its latest answer was healthy too.
 
+use kvorum_member::condition::Condition;
 use kvorum_proto::ids::MemberId;
 use serde::Serialize;
 
 use crate::checks::{ENDPOINT, TRIAL};
 use crate::report::HexMemberId;
-use crate::{
-    ClusterFacts, EndpointFacts, FailureReason, Finding, Health, MemberFacts, Severity, examine,
-};
+use crate::{ClusterFacts, EndpointFacts, Finding, Health, MemberFacts, Severity, examine};
 
 /// A member's part in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -39,6 +38,9 @@ pub struct MemberOverview {
     pub role: Role,
     /// Whether it can be counted on.
     pub health: Health,
+    /// What it says of itself; etcd and Kvorum 0.4 say nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub condition: Option<Condition>,
     /// What it runs, such as `Kvorum 0.3.0`.
     pub release: Option<String>,
     /// The log entries that the leader has applied and it has not.
@@ -99,8 +101,7 @@ impl Overview {
                 .as_ref()
                 .filter(|_| answer.is_some() || member.failure.is_none());
             let applied = answer.and_then(|it| it.applied);
-            let own_findings = findings.iter().filter(|it| it.member == Some(member.id));
-            let found = own_findings.filter_map(|it| it.health).max();
+            let found = member.found_health(&findings);
             let answered = judge_answer(cluster, member, (answer, leader), goal);
             MemberOverview {
                 id: member.id,
@@ -113,6 +114,7 @@ impl Overview {
                     false => Role::Follower,
                 },
                 health: found.unwrap_or(answered),
+                condition: live.and_then(|it| it.reported_condition),
                 keeps_up: answered == Health::Ok
                     && found <= Some(Health::FullDisk)
                     && member.stepped_aside().is_none(),
@@ -251,11 +253,10 @@ fn judge_answer(
 ) -> Health {
     let Some(answer) = answer else {
         let is_linked = !cluster.own.disconnected.contains_key(&member.id);
-        return match member.failure.map(|it| it.reason) {
-            Some(FailureReason::Restoring) => Health::Restoring,
-            Some(FailureReason::Joining) => Health::Joining,
+        return match member.failure {
+            Some(_) => member.own_cure().unwrap_or(Health::Down),
             None if is_linked && !member.client_urls.is_empty() => Health::Unseen,
-            _ => Health::Down,
+            None => Health::Down,
         };
     };
     // The metrics of a learner say that it has a leader, but not which.

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kvorum_member::condition::Trouble;
+use kvorum_member::condition::{Condition, Data, Disk, Resource, Supply, Trouble};
 use kvorum_proto::ids::MemberId;
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +57,9 @@ pub struct MemberStatusReport {
     pub latency: LatencyReport,
     /// How long the 99th percentile of commit latency has been above the heartbeat interval.
     pub slow_for: f32,
+    /// `None` from etcd and from Kvorum 0.4, which sends and reads only the next four fields instead.
+    #[serde(rename = "condition")]
+    pub reported_condition: Option<Condition>,
     pub is_disk_stalled: bool,
     /// Whether the disk has no space for more data.
     pub is_disk_full: bool,
@@ -78,6 +81,49 @@ pub struct MemberStatusReport {
 }
 
 impl MemberStatusReport {
+    /// The report of a member in this condition, with nothing else filled in.
+    #[must_use]
+    pub fn of(condition: Condition) -> Self {
+        Self {
+            reported_condition: Some(condition),
+            is_disk_stalled: condition.disk >= Disk::Stalled,
+            is_disk_full: condition.space >= Supply::Full,
+            is_held_for_memory: condition.holds_writes(Resource::Memory),
+            stepped_aside: condition.aside(),
+            ..Self::default()
+        }
+    }
+
+    /// The member's condition. If it reports none, the aspects that it does not tell in another way count as healthy.
+    #[must_use]
+    pub fn condition(&self) -> Condition {
+        let is_aside = |cause| self.stepped_aside == Some(cause);
+        let has_diverged = self.upkeep.as_ref().is_some_and(|it| it.has_diverged);
+        self.reported_condition.unwrap_or(Condition {
+            data: if has_diverged {
+                Data::Diverged
+            } else {
+                Data::Sound
+            },
+            disk: match self.is_disk_stalled {
+                _ if is_aside(Trouble::HungDisk) => Disk::Bypassed,
+                true => Disk::Stalled,
+                false => Disk::Working,
+            },
+            space: match self.is_disk_full {
+                _ if is_aside(Trouble::FullDisk) => Supply::Aside,
+                true => Supply::Full,
+                false => Supply::Enough,
+            },
+            memory: match self.is_held_for_memory {
+                _ if is_aside(Trouble::FullMemory) => Supply::Aside,
+                true => Supply::PeerNeeded,
+                false => Supply::Enough,
+            },
+            ..Condition::default()
+        })
+    }
+
     /// The bytes that a compaction would free. If the member does not tell, this is a cautious guess: each revision has
     /// written a record, and only one record per key survives.
     pub(crate) fn history_bytes(&self) -> f64 {

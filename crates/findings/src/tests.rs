@@ -1,14 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_member::condition::Trouble;
+use kvorum_member::condition::{Condition, Disk, Quorum, Supply, Trouble};
 use kvorum_proto::ids::MemberId;
 
 use crate::report::{
     FollowerLatencyReport, HexMemberId, LeaderChangeReport, MemberStatusReport, VersionReport,
 };
 use crate::{
-    CHECKS, ClusterFacts, ContactFailure, EndpointFacts, FailureReason, MemberFacts, MetricsPage,
-    Severity, Upkeep, examine,
+    CHECKS, ClusterFacts, ContactFailure, EndpointFacts, FailureReason, Health, MemberFacts,
+    MetricsPage, Severity, Upkeep, examine,
 };
 
 const NOW: f64 = 100_000.0;
@@ -469,4 +469,129 @@ fn remedy_for_even_voters_leaves_a_running_join_alone() {
     gauges(&mut cluster, 1, "admission_pending 1");
     let remedy = &examine(&cluster)[0].remedy.english;
     assert_eq!(remedy, "Wait until the new member has joined.");
+}
+
+fn advice(cluster: &ClusterFacts) -> String {
+    let findings = examine(cluster).into_iter();
+    let texts = findings.map(|it| format!("{} {} ", it.remedy.english, it.commands.join(" ")));
+    String::from_iter(texts).to_lowercase()
+}
+
+#[test]
+fn reported_condition_gives_the_same_health_everywhere() {
+    let sound = Condition::default();
+    #[rustfmt::skip]
+    let cases = [
+        (sound, Health::Ok),
+        (Condition { disk: Disk::Behind, ..sound }, Health::Stalled),
+        (Condition { space: Supply::FullButNeeded, ..sound }, Health::FullDisk),
+        (Condition { space: Supply::PeerNeeded, ..sound }, Health::Ok),
+        (Condition { memory: Supply::LeftLog, ..sound }, Health::FullMemory),
+    ];
+    for (condition, expected) in cases {
+        let mut cluster = healthy_cluster();
+        live(&mut cluster, 1).reported_condition = Some(condition);
+        let dashboard = cluster.members[1].health_from_reports(&examine(&cluster));
+        assert_eq!(dashboard, Some(expected), "{condition:?}");
+        endpoint_b(&mut cluster).applied = Some(0);
+        cluster.endpoints[0].applied = Some(0);
+        let status = &crate::Overview::new(&cluster, None).members[1];
+        assert_eq!(
+            (status.health, status.condition),
+            (expected, Some(condition))
+        );
+    }
+}
+
+#[test]
+fn leader_that_commits_nothing_is_a_failure() {
+    let mut cluster = healthy_cluster();
+    let quorum = Quorum::Stalled;
+    live(&mut cluster, 0).reported_condition = Some(Condition {
+        quorum,
+        ..Condition::default()
+    });
+    assert_eq!(
+        examine(&cluster)[0].summary.english,
+        "No quorum stores new writes."
+    );
+}
+
+#[test]
+fn condition_is_read_from_the_metrics() {
+    let labels = r#"data="sound",disk="working",memory="left-log",quorum="working",role="voter",space="enough""#;
+    let page = MetricsPage(format!("kvorum_condition{{{labels}}} 1"));
+    let memory = Supply::LeftLog;
+    assert_eq!(
+        page.condition(),
+        Some(Condition {
+            memory,
+            ..Condition::default()
+        })
+    );
+}
+
+#[test]
+fn nobody_advises_promoting_a_learner_that_is_aside() {
+    let mut cluster = healthy_cluster();
+    cluster.members[1].is_learner = true;
+    assert!(advice(&cluster).contains("promote"));
+    live(&mut cluster, 1).stepped_aside = Some(Trouble::FullDisk);
+    assert!(!advice(&cluster).contains("promote"));
+}
+
+#[test]
+fn deleting_keys_is_not_advised_for_a_full_member_under_an_etcd_leader() {
+    let mut cluster = healthy_cluster();
+    live(&mut cluster, 1).stepped_aside = Some(Trouble::FullMemory);
+    assert!(advice(&cluster).contains("delete keys"));
+    cluster.members[0].versions = version("3.7.1", None);
+    live(&mut cluster, 0).upkeep = None;
+    assert!(!advice(&cluster).contains("delete keys"));
+}
+
+#[test]
+fn member_that_puts_itself_right_is_left_alone() {
+    let circumstances: [fn(&mut ClusterFacts); 4] = [
+        |_| {},
+        |c| silence(c, 2, 9.0),
+        |c| c.corrupt.push(id(1)),
+        |c| c.members[1].is_learner = true,
+    ];
+    for reason in [
+        FailureReason::Joining,
+        FailureReason::Repairing,
+        FailureReason::Restoring,
+    ] {
+        for (number, change) in circumstances.iter().enumerate() {
+            let mut cluster = healthy_cluster();
+            change(&mut cluster);
+            cluster.members[1].live = None;
+            cluster.members[1].failure = Some(ContactFailure {
+                reason,
+                age: 9.0,
+                is_confirmed: true,
+            });
+            let advice = advice(&cluster);
+            for harm in ["remove it", "member remove", "replace it", "recover"] {
+                assert!(
+                    !advice.contains(harm),
+                    "{reason:?}, case {number}: {advice}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn recovery_is_advised_if_too_many_members_have_lost_their_data() {
+    let mut cluster = healthy_cluster();
+    for member in &mut cluster.members[1..] {
+        member.failure = Some(ContactFailure {
+            reason: FailureReason::Joining,
+            age: 9.0,
+            is_confirmed: true,
+        });
+    }
+    assert!(advice(&cluster).contains("--kvorum-recover"));
 }

@@ -20,6 +20,8 @@ pub struct Upkeep {
     pub(crate) memory_limit: Option<f64>,
     /// How long writes have been held back for lack of memory.
     pub(crate) memory_full_seconds: f64,
+    /// The disk space or memory that the member lacks for a snapshot.
+    pub(crate) snapshot_missing_bytes: f64,
     /// Cause and age of the last compaction for `--kvorum-compact-when-full`.
     pub(crate) full_compaction: Option<(String, f64)>,
     pub(crate) fullest_prefixes: Vec<PrefixUse>,
@@ -209,6 +211,7 @@ impl Upkeep {
             memory_share: memory.map(|(used, limit)| (used + reserved) / limit),
             memory_limit: memory.map(|(_, limit)| limit),
             memory_full_seconds: positive("kvorum_memory_full_seconds").unwrap_or(0.0),
+            snapshot_missing_bytes: positive("kvorum_snapshot_missing_bytes").unwrap_or(0.0),
             full_compaction: compactions
                 .max_by(|one, other| one.1.total_cmp(&other.1))
                 .map(|([cause], time)| (cause.to_owned(), now - time)),
@@ -328,6 +331,7 @@ mod tests {
             memory_share: Some(0.75),
             memory_limit: Some(4.0),
             memory_full_seconds: 5.0,
+            snapshot_missing_bytes: 0.0,
             full_compaction: Some(("disk".to_owned(), 86.0)),
             has_numbered_prefixes: false,
             fullest_prefixes: vec![super::PrefixUse {

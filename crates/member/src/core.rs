@@ -135,6 +135,8 @@ pub struct Core {
     consensus: Consensus,
     log: wal::WriteAheadLog,
     apply: Apply,
+    /// Whether apply has taken a step since the last tick.
+    has_apply_stepped: bool,
     lease: LeaseDeadlines,
     lease_ticked: Option<Moment>,
     unapplied_revokes: UnappliedRevokes,
@@ -266,6 +268,7 @@ impl Core {
             log,
             apply,
             lease,
+            has_apply_stepped: false,
             lease_ticked: None,
             unapplied_revokes: UnappliedRevokes::default(),
             ttl_requests: VecDeque::new(),
@@ -353,6 +356,8 @@ impl Core {
         let consensus = match input {
             CoreInput::Tick => {
                 self.request_wal_flush_after_idle_tick();
+                let has_stepped = std::mem::take(&mut self.has_apply_stepped);
+                self.consensus.is_apply_blocked = !has_stepped && !self.queues.apply.is_empty();
                 consensus::ConsensusInput::Tick
             }
             CoreInput::Propose(proposals) => consensus::ConsensusInput::Propose(proposals),
@@ -405,6 +410,7 @@ impl Core {
             }
             CoreInput::History(history) => consensus::ConsensusInput::History(history),
             CoreInput::Shortage(resource, it) => consensus::ConsensusInput::Shortage(resource, it),
+            CoreInput::NoRoomForSnapshot(it) => consensus::ConsensusInput::NoRoomForSnapshot(it),
             CoreInput::PeerShortage(peer, it) => consensus::ConsensusInput::PeerShortage(peer, it),
             CoreInput::PeerDisconnected(peer) => consensus::ConsensusInput::PeerDisconnected(peer),
             CoreInput::Removed(by, history) => consensus::ConsensusInput::Removed(by, history),
@@ -467,7 +473,9 @@ impl Core {
     /// Whether Raft ticks have any effect. While they do not, the shell may skip them and need not catch up
     /// later.
     pub fn needs_ticks(&self) -> bool {
-        self.consensus.needs_ticks() || self.log.buffered_bytes() > 0
+        self.consensus.needs_ticks()
+            || self.log.buffered_bytes() > 0
+            || !self.queues.apply.is_empty()
     }
 
     /// Whether a state machine has pending work.

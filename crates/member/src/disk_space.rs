@@ -12,13 +12,17 @@
 //!
 //! The last two thresholds are far enough apart that releasing the reserve does not look like a recovery.
 //!
-//! A lack of inodes counts as low once a file could not be created. A project quota looks like a small disk.
+//! A lack of inodes counts as low once a file could not be created. A project quota looks like a small disk,
+//! and so does any other once [`HiddenQuota`] has found it.
+
+mod hidden_quota;
 
 use std::time::Duration;
 
 use kvorum_storage::vfs;
 
 use crate::consensus::Shortage;
+pub use hidden_quota::HiddenQuota;
 
 /// The maximum disk space reserve: enough for the next WAL file, the unwritten runs and a segment merge.
 pub const RESERVE_BYTES: u64 = 256 << 20;
@@ -37,6 +41,8 @@ const RESERVE_DIVISOR: u64 = 8;
 const FREE_DIVISOR: u64 = 4;
 /// Of the minimum, one part in this many is left for votes, checkpoints and deletes, whatever the member lacks.
 const KEPT_DIVISOR: u64 = 2;
+/// Of that part, one in this many is left even by a snapshot, and when the cluster depends on the member.
+const LAST_KEPT_DIVISOR: u64 = 3;
 /// Polling interval for a nearly full disk. A member cannot use up the minimum free space in this time.
 pub const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Polling interval for a disk with plenty of free space.
@@ -139,10 +145,17 @@ impl SpaceRequirements {
     #[must_use]
     pub fn shortage(self, free: FreeBytesAndInodes) -> Shortage {
         let has_inodes = free.files >= self.free.files / KEPT_DIVISOR;
-        let spare_bytes = free.bytes.saturating_sub(self.free.bytes / KEPT_DIVISOR);
+        let (free_bytes, kept_bytes) = (
+            u64::from(has_inodes) * free.bytes,
+            self.free.bytes / KEPT_DIVISOR,
+        );
+        let spare_bytes = free_bytes.saturating_sub(kept_bytes);
+        // This is the largest snapshot that `check_space_for_snapshot` lets pass.
+        let half = (free_bytes / 2).min(free_bytes.saturating_sub(kept_bytes / LAST_KEPT_DIVISOR));
         Shortage {
             is_acute: true,
-            spare_bytes: if has_inodes { spare_bytes } else { 0 },
+            spare_bytes,
+            last_resort_bytes: spare_bytes.max(half),
         }
     }
 
@@ -186,16 +199,24 @@ pub struct NoSpaceForSnapshot {
     pub kept_bytes: u64,
 }
 
-/// Checks that `bytes` more of a snapshot fit. They may use the margin of a low disk, which the old state frees again.
+/// The free space that a snapshot of `bytes` must leave. A small one may use most of a low disk, because the member can only
+/// return by it, and its old state is deleted afterwards.
+pub fn kept_beside_snapshot(disk: vfs::DiskSpace, bytes: u64) -> u64 {
+    let kept_bytes = free_bytes_min(disk.total_bytes) / KEPT_DIVISOR;
+    bytes.clamp(kept_bytes / LAST_KEPT_DIVISOR, kept_bytes)
+}
+
+/// Checks that `bytes` more of a snapshot fit, of which `stored_bytes` are on the disk.
 ///
 /// # Errors
 ///
 /// [`NoSpaceForSnapshot`].
 pub fn check_space_for_snapshot(
     disk: vfs::DiskSpace,
+    stored_bytes: u64,
     bytes: u64,
 ) -> Result<(), NoSpaceForSnapshot> {
-    let kept_bytes = free_bytes_min(disk.total_bytes) / KEPT_DIVISOR;
+    let kept_bytes = kept_beside_snapshot(disk, stored_bytes + bytes);
     let free_bytes = disk.free_bytes;
     if free_bytes.saturating_sub(bytes) < kept_bytes {
         return Err(NoSpaceForSnapshot {
@@ -277,17 +298,14 @@ impl DiskSpaceTracker {
         if is_enough || !with_held.is_at_least(needs.recovery_threshold()) {
             return None;
         }
-        self.is_low = false;
-        self.reserve_bytes = Some(needs.reserve_bytes);
         Some(ReserveAction::Reserve(needs.reserve_bytes))
     }
 
-    /// Reports whether allocating the reserve succeeded. Another process may have used the space first.
-    pub fn on_reserve_result(&mut self, succeeded: bool) {
-        if !succeeded {
-            self.reserve_bytes = None;
-        }
-        self.is_low = !succeeded;
+    /// Reports the size of the reserve after an allocation, or `None` if there is none now. That alone is no shortage,
+    /// because the member could have used the space that the reserve wanted.
+    pub fn on_reserve_result(&mut self, bytes: Option<u64>) {
+        self.reserve_bytes = bytes;
+        self.is_low &= bytes.is_none();
     }
 
     /// Whether to take a checkpoint and remove optional files, because a tight disk has filled further.
@@ -333,7 +351,10 @@ mod tests {
             left.bytes = left.bytes.saturating_add_signed(change * MIB as i64);
             let step = space.on_free_space_measured(left, NEEDS);
             match step {
-                Some(ReserveAction::Reserve(bytes)) => left.bytes -= bytes,
+                Some(ReserveAction::Reserve(bytes)) => {
+                    left.bytes -= bytes;
+                    space.on_reserve_result(Some(bytes));
+                }
                 Some(ReserveAction::Release) => left.bytes += NEEDS.reserve_bytes,
                 None => {}
             }
@@ -401,7 +422,22 @@ mod tests {
         assert!(space.is_low());
         let taken = Some(ReserveAction::Reserve(NEEDS.reserve_bytes));
         assert_eq!(space.on_free_space_measured(left(72), NEEDS), taken);
+        space.on_reserve_result(Some(NEEDS.reserve_bytes));
         assert!(!space.is_low());
+    }
+
+    #[test]
+    fn last_resort_is_the_largest_snapshot_that_passes() {
+        for (free, expected) in [(200, 152), (80, 40), (40, 20), (20, 4), (10, 0)] {
+            let bytes = NEEDS.shortage(free_mebibytes(free)).last_resort_bytes;
+            assert_eq!(bytes, expected * MIB);
+            let disk = vfs::DiskSpace {
+                free_bytes: free * MIB,
+                total_bytes: 1 << 40,
+            };
+            assert_eq!(check_space_for_snapshot(disk, 0, bytes).is_ok(), bytes > 0);
+            assert!(check_space_for_snapshot(disk, 0, bytes + 1).is_err());
+        }
     }
 
     #[test]
@@ -422,6 +458,7 @@ mod tests {
             let needs = SpaceRequirements::new(free_mebibytes(1 << 20), stored * MIB);
             if let Some(step) = space.on_free_space_measured(free_mebibytes(1 << 20), needs) {
                 taken.push((stored, step));
+                space.on_reserve_result(Some(needs.reserve_bytes));
             }
         }
         let expected = [(0, 32), (8, 64), (24, 128), (56, 256)];
@@ -432,7 +469,7 @@ mod tests {
         // The reserve is kept if there is no space to grow it.
         let needs = SpaceRequirements::new(free_mebibytes(1 << 20), 0);
         let mut space = DiskSpaceTracker::new(false);
-        space.on_free_space_measured(free_mebibytes(1000), needs);
+        space.on_reserve_result(Some(needs.reserve_bytes));
         let grown = SpaceRequirements::new(free_mebibytes(1 << 20), 100 * MIB);
         assert_eq!(
             space.on_free_space_measured(free_mebibytes(300), grown),
@@ -463,11 +500,11 @@ mod tests {
     }
 
     #[test]
-    fn failed_disk_reserve_counts_as_low_space_and_is_retried() {
+    fn refused_reserve_is_no_shortage_and_is_retried() {
         let mut space = DiskSpaceTracker::new(false);
         space.on_free_space_measured(free_mebibytes(1000), NEEDS);
-        space.on_reserve_result(false);
-        assert!(space.is_low());
+        space.on_reserve_result(None);
+        assert!(!space.is_low());
         let again = space.on_free_space_measured(free_mebibytes(500), NEEDS);
         assert_eq!(again, Some(ReserveAction::Reserve(128 * MIB)));
         assert!(!space.is_low());

@@ -212,9 +212,10 @@ metrics! {
     digest_verified: Gauge => "kvorum_digest_verified_index", "Newest log index for which a peer had the same digest.";
     disk_free: Gauge => "kvorum_disk_free_bytes", "Free disk space excluding the reserve; the smaller value if the WAL has its own disk.";
     disk_full: Gauge => "kvorum_disk_full", "1 while this member lacks the disk space or inodes for more data.";
+    disk_refusals: Counter => "kvorum_disk_refusals_total", "Attempts to write the WAL, a segment or a received snapshot that failed for lack of disk space.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Disk space reserved for recovering from a full disk; 0 while released.";
-    disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout.";
-    disk_stalls: Counter => "kvorum_disk_stalls_total", "WAL writes that took more than twice --kvorum-disk-timeout.";
+    disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout, or nothing could be applied for six times as long.";
+    disk_stalls: Counter => "kvorum_disk_stalls_total", "Times that kvorum_disk_stalled has become 1.";
     stepped_aside: Gauge["cause"] => "kvorum_stepped_aside", "1 while this member refuses clients and falls behind, because its disk is hung or full, or its memory is full.";
     heartbeat_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
     heavy_reads: Counter => "kvorum_heavy_reads_total", "Reads that were too large for a connection's task and went to the pool.";
@@ -223,6 +224,8 @@ metrics! {
     memory_used: Gauge => "kvorum_memory_used_bytes", "Resident memory of the process without mapped files, plus its files on a tmpfs.";
     memory_reserved: Gauge => "kvorum_memory_reserved_bytes", "Memory that is kept free, so that all data can be deleted, compacted or replaced by a snapshot.";
     memory_full: Gauge => "kvorum_memory_full_seconds", "How long writes that add data have been held back for lack of memory; 0 if they are not.";
+    condition: Gauge["data", "disk", "memory", "quorum", "role", "space"] => "kvorum_condition", "Always 1. The labels are the aspects of this member's condition.";
+    snapshot_missing: Gauge => "kvorum_snapshot_missing_bytes", "About how much disk space or memory this member lacks for the snapshot that it has refused; 0 if that is unknown.";
     commits_stalled: Gauge => "kvorum_commits_stalled", "1 while entries have waited two election timeouts for a quorum to store them.";
     full_compactions: Counter["cause"] => "kvorum_compact_when_full_total", "Compactions that this member proposed because its quota, memory or disk was nearly full.";
     full_compaction_time: Gauge["cause"] => "kvorum_compact_when_full_timestamp_seconds", "Unix time of the last such compaction.";

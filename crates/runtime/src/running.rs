@@ -145,6 +145,8 @@ impl RunningMember {
             options.insight,
         );
         published.set_history(core.history());
+        // This puts the first condition into the metrics.
+        published.change_condition(|_| ());
         let published = Arc::new(published);
         let runtime = options.peers.runtime;
         let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), options.workers));

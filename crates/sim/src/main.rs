@@ -249,7 +249,11 @@ impl CliOptions {
             "--drill" => {
                 let drill = FaultDrill::WITH_RANDOM_FAULTS
                     .into_iter()
-                    .chain([FaultDrill::Liveness, FaultDrill::Shortages])
+                    .chain([
+                        FaultDrill::Liveness,
+                        FaultDrill::Shortages,
+                        FaultDrill::Pairs,
+                    ])
                     .chain(FaultDrill::SHORT.iter().copied())
                     .find(|drill| drill.name() == value);
                 drill.map(|it| self.run_options.drill = Some(it))

@@ -11,6 +11,9 @@ use crate::vfs::{FILE_MODE, OpenMode, Vfs, VfsFile, is_disk_full};
 /// Name of the disk reserve file in the state directory.
 pub const RESERVE_NAME: &str = "reserve";
 
+/// The precision of [`DiskReserve::probe`].
+const PROBE_STEP_BYTES: u64 = 4 << 20;
+
 /// The file that reserves emergency disk space in a directory.
 #[derive(Clone, Debug)]
 pub struct DiskReserve<V> {
@@ -57,6 +60,29 @@ impl<V: Vfs> DiskReserve<V> {
             // A failed allocation may keep a part of the space, which the full disk needs.
             Err(error) if is_disk_full(&error) => self.release().map(|()| false),
             Err(error) => Err(error),
+        }
+    }
+
+    /// Releases the reserve, and finds out how many of `bytes` the disk would grant.
+    ///
+    /// # Errors
+    ///
+    /// Any I/O error other than a full disk.
+    pub fn probe(&self, bytes: u64) -> io::Result<u64> {
+        self.release()?;
+        let (mode, mut granted) = (OpenMode::CreateNew { mode: FILE_MODE }, 0);
+        let taken = self.vfs.open(&self.path(), mode).and_then(|mut file| {
+            while granted < bytes {
+                let next = bytes.min(granted + PROBE_STEP_BYTES);
+                file.reserve(next)?;
+                granted = next;
+            }
+            Ok(())
+        });
+        self.release()?;
+        match taken {
+            Err(error) if !is_disk_full(&error) => Err(error),
+            _ => Ok(granted),
         }
     }
 

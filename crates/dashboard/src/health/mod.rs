@@ -129,6 +129,7 @@ impl ClusterHealthMonitor {
             "local": local,
             "own": facts.own,
             "members": facts.members,
+            "health": BTreeMap::from_iter(facts.members.iter().map(|it| (it.id, it.health_from_reports(&findings)))),
             "replicas": Vec::from_iter(facts.members.iter().filter(|it| facts.is_replica(it)).map(|it| it.id)),
             "alarms": { "CORRUPT": facts.corrupt, "NOSPACE": facts.no_space },
             "backup": facts.backup(),

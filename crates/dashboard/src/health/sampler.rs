@@ -8,7 +8,6 @@ use kvorum_findings::report::{
     FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,
     MemberStatusReport, StorageUsageReport,
 };
-use kvorum_member::condition::{Disk, Resource};
 use kvorum_metrics::Histogram;
 use kvorum_proto::ids::MemberId;
 use kvorum_runtime::MemberHandle;
@@ -106,7 +105,6 @@ impl MemberMetricsSampler {
     /// Builds the member's status report, except for settings and leases.
     pub(super) fn status_report(&self, member: &MemberHandle) -> MemberStatusReport {
         let (metrics, view, elections) = (member.metrics(), member.read_view(), member.elections());
-        let condition = member.condition();
         let silences = member
             .leader_latency()
             .unanswered_heartbeat_ages(Instant::now());
@@ -145,15 +143,11 @@ impl MemberMetricsSampler {
             lags: in_seconds(member.leader_latency().lags(Instant::now())),
             latency: self.recent_latency(),
             slow_for: self.slow_since.map_or(0.0, seconds_since),
-            is_disk_stalled: condition.disk >= Disk::Stalled,
-            is_disk_full: member.is_disk_low(),
-            is_held_for_memory: condition.holds_writes(Resource::Memory),
-            stepped_aside: condition.aside(),
             requests_per_second: self.ticks.front().zip(self.ticks.back()).map_or(0.0, rate),
             keys: metrics.keys.value() as u64,
             watchers: metrics.watchers.value() as u64,
             space: self.storage_usage(member),
-            ..MemberStatusReport::default()
+            ..MemberStatusReport::of(member.condition())
         }
     }
 

@@ -49,6 +49,7 @@ export interface Member {
       | "unknownName"
       | "restoring"
       | "joining"
+      | "repairing"
       | "badAnswer"
       | "disconnected";
     age: number;
@@ -80,12 +81,29 @@ export interface SlowRequest {
   stages: Seconds[] | null;
 }
 
+/** The words of `etcdctl status`, as far as the members' reports can show them. */
+export type Health =
+  | "ok"
+  | "full-memory"
+  | "full-disk"
+  | "behind"
+  | "no-leader"
+  | "cut-off"
+  | "restoring"
+  | "repairing"
+  | "joining"
+  | "stalled"
+  | "corrupt"
+  | "down";
+
 export interface Cluster {
   findings: Finding[];
   backup: { age: number; revision: number } | null;
   local: string;
   own: Live;
   members: Member[];
+  /** By member ID; null for a member that sends no report. */
+  health: Record<string, Health | null>;
   replicas: string[];
   alarms: Record<string, string[]>;
   authEnabled: boolean;

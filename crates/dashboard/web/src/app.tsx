@@ -37,7 +37,8 @@ function pageProps(cluster: Cluster, { error, isOverdue, loadedAt }: Polled<Clus
   const reason = error ? (error.lost ?? "badAnswer") : "timedOut";
   const failure = { reason, age: now() - loadedAt, isConfirmed: true } as const;
   const members = cluster.members.map((it) => (it.id === cluster.local ? { ...it, live: null, failure } : it));
-  return { cluster: { ...cluster, members }, outdated: { loadedAt, reason: "silent" } };
+  const health = { ...cluster.health, [cluster.local]: "down" as const };
+  return { cluster: { ...cluster, members, health }, outdated: { loadedAt, reason: "silent" } };
 }
 
 function App() {

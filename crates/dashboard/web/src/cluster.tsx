@@ -22,11 +22,27 @@ export function lag(cluster: Cluster, { live }: Member): string {
   return count(live && Math.max(...cluster.members.map((member) => member.live?.applied ?? 0)) - live.applied);
 }
 
+/** A member's role, and its health unless that is good or unknown. A member that does not answer has no role. */
 export function Role({ cluster, member }: PageProps & { member: Member }) {
-  if (member.failure) return <span class="badge bad">✕ {t("down")}</span>;
-  if (member.id === cluster.own.leader) return <span class="badge good">★ {t("leader")}</span>;
-  if (cluster.replicas.includes(member.id)) return <span class="badge">{t("replica")}</span>;
-  return <span class="badge">{t(member.isLearner ? "learner" : "follower")}</span>;
+  const health = cluster.health[member.id];
+  if (health === "down") return <span class="badge bad">✕ {t("down")}</span>;
+  const isWell = !health || health === "ok";
+  const others = cluster.replicas.includes(member.id) ? "replica" : member.isLearner ? "learner" : "follower";
+  const leads = member.id === cluster.own.leader;
+  const mendsItself = health === "joining" || health === "repairing" || health === "restoring";
+  return (
+    <span>
+      {!member.failure && (
+        <span class={leads && isWell ? "badge good" : "badge"}>{leads ? `★ ${t("leader")}` : t(others)}</span>
+      )}
+      {!isWell && (
+        <>
+          {" "}
+          <span class={mendsItself ? "badge warn" : "badge bad"}>{t(`health-${health}`)}</span>
+        </>
+      )}
+    </span>
+  );
 }
 
 export function Problem({ member }: { member: Member }) {

@@ -1,5 +1,7 @@
 //! Checks that the members reach each other, and agree on a leader and on the data.
 
+use kvorum_member::condition::{Disk, Quorum};
+
 use super::resources::is_disk_full;
 use crate::Severity::{Fail, Warn};
 use crate::facts::UNREACHABLE_SECONDS;
@@ -39,14 +41,39 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
             "Start the missing members. One that runs may still be catching up, or have a full or hung disk.",
             "请启动缺失的成员。运行中的成员可能仍在追赶，或其磁盘已满或无响应。"
         );
-        return (cluster.are_commits_stalled).then(|| Finding::new(Fail, summary, remedy));
+        let leader = cluster.leader_report().map(|it| it.condition().quorum);
+        let is_stalled = cluster.are_commits_stalled || leader == Some(Quorum::Stalled);
+        return is_stalled.then(|| Finding::new(Fail, summary, remedy));
     }
     let summary = text!(
         "No quorum: {reached} of {voters} voters reached, {needed} needed. Writes fail.",
         "未达法定人数：{voters} 个投票成员中 {reached} 个可达，需要 {needed} 个。写入失败。"
     );
-    if (cluster.failures().values()).any(|it| it.reason == FailureReason::Restoring) {
+    let in_state = |state| {
+        cluster
+            .members
+            .iter()
+            .filter(move |it| it.own_cure() == Some(state))
+    };
+    if in_state(Health::Restoring).next().is_some() {
         return Some(Finding::new(Fail, summary, restore_remedy()));
+    }
+    // A member can replace itself only while the others are a quorum. If too many have lost their data, none ever will.
+    let can_return = voters
+        - in_state(Health::Joining)
+            .filter(|it| !it.is_learner)
+            .count()
+        >= needed;
+    if let Some(member) = in_state(Health::Repairing)
+        .chain(in_state(Health::Joining))
+        .next()
+        .filter(|_| can_return)
+    {
+        let remedy = text!(
+            "Leave {member} running: it is fetching the cluster's data. Start the other missing members, or repair the network.",
+            "请让 {member} 继续运行：它正在获取集群的数据。请启动其他缺失的成员或修复网络。"
+        );
+        return Some(Finding::new(Fail, summary, remedy));
     }
     let can_recover = |it: &MemberFacts| it.upkeep().is_some() && it.trial().is_none();
     let flag = match cluster.members.iter().any(can_recover) {
@@ -99,7 +126,7 @@ pub(super) fn corrupt(cluster: &ClusterFacts) -> Vec<Finding> {
         let Some(upkeep) = member.upkeep() else {
             continue;
         };
-        if upkeep.has_diverged && member.trial().is_none() {
+        if member.condition().has_diverged() && member.trial().is_none() {
             findings.push(describe_divergence(member));
         }
         let defects = upkeep.data_defects.iter();
@@ -171,6 +198,13 @@ fn describe_divergence(member: &MemberFacts) -> Finding {
         "The data of {member} differ from the others'.",
         "{member} 的数据与其他成员不一致。"
     );
+    if member.own_cure().is_some() {
+        let remedy = text!(
+            "Leave it running: it is replacing its data by itself.",
+            "请让它继续运行：它正在自行替换数据。"
+        );
+        return Finding::new(Fail, summary, remedy).about(member);
+    }
     let remedy = text!(
         "If it does not repair itself, stop it and move its data directory away. Then remove it, add it again and \
          start it empty:",
@@ -218,6 +252,11 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
         _ => text!("{member} is unreachable.", "{member} 不可达。"),
     };
     let mut remedy = match failure.reason {
+        // It has been added under a new ID, and is between its application and its start.
+        FailureReason::Refused if member.own_cure().is_some() => text!(
+            "It has added itself to the cluster, and has yet to start. Read its log if this lasts.",
+            "该成员已将自己加入集群，但尚未启动。如果持续如此，请查看其日志。"
+        ),
         FailureReason::Refused => text!(
             "The connection is refused: read why the member stopped, in its log, and start it. Replace it if its disk is lost.",
             "连接被拒绝：请先在日志中查看该成员停止的原因，再启动它；如果磁盘已丢失，请替换它。"
@@ -239,6 +278,10 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
         FailureReason::Joining => text!(
             "It has no data, and is waiting to join the cluster. Its log says for what.",
             "该成员没有数据，正在等待加入集群。其日志会说明等待的原因。"
+        ),
+        FailureReason::Repairing => text!(
+            "It is repairing its data from a peer, and returns by itself. Its log says how far it has come.",
+            "该成员正在从其他成员修复数据，之后会自动恢复。其日志会说明进度。"
         ),
         FailureReason::BadAnswer | FailureReason::Disconnected => text!(
             "Check that it is running, and read its log.",
@@ -354,7 +397,7 @@ fn waits_for_catch_up(cluster: &ClusterFacts, seconds: f32) -> bool {
 pub(super) fn behind(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     // The others have findings of their own.
     let is_following = member.has_leader()
-        && !member.live.as_ref()?.is_disk_stalled
+        && member.condition().disk == Disk::Working
         && member.failure.is_none()
         && member.stepped_aside().is_none()
         && !member.upkeep().is_some_and(|it| it.is_joining);

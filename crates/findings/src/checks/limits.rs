@@ -1,11 +1,11 @@
 //! Checks of the memory limit and the quotas of prefixes.
 
-use kvorum_member::condition::Trouble;
+use kvorum_member::condition::{Supply, Trouble};
 
 use super::actions::if_recent;
 use super::resources::MIB;
 use crate::Severity::{Fail, Note, Warn};
-use crate::finding::text;
+use crate::finding::{Text, text};
 use crate::upkeep::PrefixUse;
 use crate::{ClusterFacts, Finding, Health, MemberFacts};
 
@@ -24,7 +24,7 @@ fn is_memory_full(member: &MemberFacts) -> bool {
     member
         .upkeep()
         .is_some_and(|it| it.memory_full_seconds >= MEMORY_FULL_SECONDS)
-        || member.stepped_aside() == Some(Trouble::FullMemory)
+        || member.condition().memory >= Supply::Aside
 }
 
 pub(super) fn no_memory(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -50,6 +50,24 @@ pub(super) fn no_memory(cluster: &ClusterFacts, member: &MemberFacts) -> Option<
         ),
         _ => return None,
     };
+    let missing = (member.upkeep().map_or(0.0, |it| it.snapshot_missing_bytes) / MIB).ceil();
+    let summary = match missing > 0.0 {
+        true => {
+            let Text { english, chinese } = summary;
+            text!(
+                "{english} It lacks {missing} MiB for the leader's snapshot.",
+                "{chinese}接收领导者的快照还缺少 {missing} MiB。"
+            )
+        }
+        false => summary,
+    };
+    if member.condition().memory >= Supply::Aside && cluster.may_have_official_leader() {
+        let remedy = text!(
+            "Raise its memory limit, at least until it has caught up. A smaller store does not bring it back, because under a leader that runs etcd it has to apply all that it has missed.",
+            "请调高其内存上限，至少保持到它追上进度。缩小存储无法使其恢复，因为领导者运行 etcd 时，它必须应用所有错过的条目。"
+        );
+        return Some(Finding::new(Fail, summary, remedy).with_health(Health::FullMemory));
+    }
     // A member that has stepped aside does not apply deletes, so only the others know how much is history by now.
     let freed = cluster
         .reports()

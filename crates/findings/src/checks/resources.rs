@@ -1,6 +1,6 @@
 //! Checks of disks, network and quota.
 
-use kvorum_member::condition::Trouble;
+use kvorum_member::condition::{Disk, Supply, Trouble};
 
 use crate::Severity::{Fail, Warn};
 use crate::finding::{DAY_SECONDS, text};
@@ -21,7 +21,9 @@ pub(super) fn no_space(cluster: &ClusterFacts) -> Option<Finding> {
     let summary = text!("No space: writes are refused.", "空间不足：写入被拒绝。");
     let excess = |live: &MemberStatusReport| live.space.in_use - RECOVERED_SHARE * live.space.quota;
     // The store of a member that has stepped aside is out of date.
-    let current = cluster.reports().filter(|it| it.stepped_aside.is_none());
+    let current = cluster
+        .reports()
+        .filter(|it| it.condition().aside().is_none());
     let full = Vec::from_iter(current.filter(|it| it.space.quota > 0.0 && excess(it) > 0.0));
     if full.iter().any(|it| it.history_bytes() < excess(it)) {
         let remedy = text!(
@@ -77,8 +79,7 @@ fn needed_member_with_low_disk(cluster: &ClusterFacts) -> Option<&MemberFacts> {
 }
 
 pub(super) fn is_disk_full(member: &MemberFacts) -> bool {
-    member.live.as_ref().is_some_and(|it| it.is_disk_full)
-        || member.stepped_aside() == Some(Trouble::FullDisk)
+    member.condition().space >= Supply::Full
 }
 
 pub(super) fn full_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
@@ -93,7 +94,8 @@ pub(super) fn full_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Findin
         ),
         _ => return None,
     };
-    let missing = (member.live.as_ref()?.space.disk_missing / MIB).ceil();
+    let for_snapshot = member.upkeep().map_or(0.0, |it| it.snapshot_missing_bytes);
+    let missing = (member.live.as_ref()?.space.disk_missing.max(for_snapshot) / MIB).ceil();
     let remedy = match missing > 0.0 {
         true => text!(
             "Free {missing} MiB on that disk, or enlarge the volume. It then continues by itself.",
@@ -113,15 +115,15 @@ pub(super) fn stalled_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Fin
             "The disk of {member} has stalled. It has stepped aside, and serves no clients.",
             "{member} 的磁盘无响应。该成员已暂停服务，不再处理客户端请求。"
         ),
-        _ if member.live.as_ref()?.is_disk_stalled => text!(
+        _ if member.condition().disk >= Disk::Stalled => text!(
             "The disk of {member} has stalled.",
             "{member} 的磁盘无响应。"
         ),
         _ => return None,
     };
     let remedy = text!(
-        "Check the volume and the kernel's log. The member continues when the disk does.",
-        "请检查存储卷和内核日志。磁盘恢复后该成员会继续工作。"
+        "Check the volumes of its WAL and its data, its log and the kernel's. The member continues when the disk does.",
+        "请检查其 WAL 和数据所在的存储卷，以及其日志和内核日志。磁盘恢复后该成员会继续工作。"
     );
     Some(Finding::new(Fail, summary, remedy).with_health(Health::Stalled))
 }
@@ -132,7 +134,7 @@ pub(super) fn slow_writes(cluster: &ClusterFacts) -> Option<Finding> {
     let leader = (cluster.leader_report()).filter(|live| live.slow_for >= SLOW_SECONDS)?;
     let follower = |id| leader.latency.followers.iter().find(|it| it.id == id);
     // A disk that has no sample, and has not stalled, got nothing to write.
-    let disk_latency = |live: &MemberStatusReport| match live.is_disk_stalled {
+    let disk_latency = |live: &MemberStatusReport| match live.condition().disk >= Disk::Stalled {
         true => f32::MAX,
         false => live.latency.disk.unwrap_or(0.0),
     };

@@ -6,7 +6,7 @@ use super::resources::MIB;
 use crate::Severity::{Fail, Note, Warn};
 use crate::finding::{DAY_SECONDS, text};
 use crate::metrics_page::EXPIRY_WARNING_DAYS;
-use crate::{ClusterFacts, Finding, MemberFacts, Seconds};
+use crate::{ClusterFacts, Finding, Health, MemberFacts, Seconds};
 
 pub(super) fn certificate(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let days = member
@@ -138,8 +138,8 @@ pub(super) fn even_voters(cluster: &ClusterFacts) -> Option<Finding> {
             "{voters} voters tolerate no more failures than {fewer}.",
             "{voters} 个投票成员的容错能力并不高于 {fewer} 个。"
         );
-        let mut upkeeps = cluster.members.iter().filter_map(MemberFacts::upkeep);
-        let remedy = match upkeeps.any(|it| it.is_joining) {
+        let is_joining = |it: &MemberFacts| it.own_cure() == Some(Health::Joining);
+        let remedy = match cluster.members.iter().any(is_joining) {
             true => text!(
                 "Wait until the new member has joined.",
                 "请等待新成员加入完成。"
@@ -155,16 +155,22 @@ pub(super) fn learner(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Fi
         return (member.upkeep()?.replica_serves == Some(false))
             .then(|| unconfirmed_replica(member));
     }
-    let promotes_itself = member.upkeep().is_some_and(|it| it.is_joining);
     // One that gives no answer cannot say that it is on trial.
     let is_silent = member.live.is_none() && member.versions.is_none();
     let may_be_on_trial =
         member.trial().is_some() || is_silent && cluster.may_have_official_member();
-    (member.is_learner && !promotes_itself && !may_be_on_trial).then(|| {
+    (member.is_learner && member.own_cure().is_none() && !may_be_on_trial).then(|| {
         let summary = text!(
             "{member} is a learner, so it has no vote.",
             "{member} 是学习者，没有投票权。"
         );
+        if !member.condition().may_lead() {
+            let remedy = text!(
+                "Cure it first; it has a finding of its own. As a voter it could stop the writes.",
+                "请先按其自身的检查结果排除故障。成为投票成员后，它可能导致写入停止。"
+            );
+            return Finding::new(Warn, summary, remedy);
+        }
         if member.upkeep().is_some() && cluster.may_have_official_member() {
             let remedy = text!(
                 "For a trial beside etcd, restart it with --kvorum-serve-as-learner. Promote it only if it is meant to vote.",

@@ -108,7 +108,12 @@ impl<V: Vfs> OfflineState<V> {
         store.set_min_segment_id(options.first_segment);
         let mut write_runs = |store: &mut Store| -> Result<(), ImportError> {
             if options.is_member_running && store.has_jobs() {
-                disk_space::check_space_for_snapshot(directory.disk_space()?, options.run_bytes)?;
+                let stored_bytes = files.len() as u64 * options.run_bytes;
+                disk_space::check_space_for_snapshot(
+                    directory.disk_space()?,
+                    stored_bytes,
+                    options.run_bytes,
+                )?;
             }
             files.extend(write_sealed_runs(&executor, store)?);
             Ok(())

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use successor::{PeerProgress, Reason, choose_successor};
 
 /// What state a member is in. The default is a healthy voter. Its aspects are independent, since faults come together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Condition {
     /// Its part in the cluster.
     pub role: Role,
@@ -41,7 +41,8 @@ pub struct Condition {
 }
 
 /// A member's part in the cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Role {
     /// It has a vote.
     #[default]
@@ -59,7 +60,8 @@ pub enum Role {
 }
 
 /// What the comparisons with other members have shown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Data {
     /// No comparison has gone against this member.
     #[default]
@@ -71,16 +73,17 @@ pub enum Data {
 }
 
 /// Whether a member's disks respond. Each state after `Stalled` includes the one before it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Disk {
     /// Writes complete.
     #[default]
     Working,
     /// A write has been running for twice the disk timeout.
     Stalled,
-    /// Committed entries wait for that write, so the member is not ready for linearizable reads.
+    /// Committed entries wait for that write, or apply has stalled, so the member is not ready for linearizable reads.
     Behind,
-    /// The other members keep committing, so this one has stepped aside.
+    /// The other members work, so this one has stepped aside.
     Bypassed,
 }
 
@@ -94,7 +97,8 @@ pub enum Resource {
 }
 
 /// How a member stands with one [`Resource`]. From `Full` on, the shortage is its own.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Supply {
     /// It has room, and so has a quorum.
     #[default]
@@ -107,12 +111,13 @@ pub enum Supply {
     FullButNeeded,
     /// It has stepped aside, but follows the log, so that it can return at once.
     Aside,
-    /// It has stepped aside, and has no room even for the log.
+    /// It has stepped aside, and has no room for the log, or for the snapshot that it needs.
     LeftLog,
 }
 
 /// Whether the cluster works. The states are ordered from best to worst.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Quorum {
     /// There is a leader, and entries get committed.
     #[default]
@@ -169,6 +174,9 @@ pub enum Trouble {
 }
 
 impl Condition {
+    /// The names of the fields, in the order in which the metric `kvorum_condition` has them as labels.
+    pub const ASPECTS: [&str; 6] = ["data", "disk", "memory", "quorum", "role", "space"];
+
     /// Whether the member's data must not be used. A learner cannot refuse its promotion, so a failed trial counts once
     /// it votes.
     pub fn has_diverged(self) -> bool {

@@ -15,7 +15,8 @@ pub struct PeerProgress {
     pub is_active: bool,
     /// Whether it has answered a heartbeat within the last election timeout, and has not closed its connections since.
     pub is_present: bool,
-    /// Whether it says that it is full, so that it would have to hand the leadership on.
+    /// Whether it says that it is full or waits for a disk. It would have to hand the leadership on, and as a new voter it
+    /// could stop the writes.
     pub is_sick: bool,
     /// The member's priority as a leader, as it has last announced it, but at most the default unless it is fit to lead.
     pub priority: u64,
@@ -28,7 +29,7 @@ pub enum Reason {
     MustLeave,
     /// Its data is wrong, and it could spread that through snapshots.
     Divergence,
-    /// It still works, but should make way. A handover that is likely to fail would only delay requests.
+    /// It is full or cannot apply, but still replicates, so only a healthy successor is better than none.
     Unfit,
     /// It works, and another voter has a higher `--kvorum-leader-priority`.
     Preference,
@@ -53,7 +54,8 @@ pub fn choose_successor(
             Reason::Divergence => (0, 0),
         };
         let turn = (it.member < previous, it.member);
-        (it.is_present, it.priority > 0, merit, it.is_active, turn)
+        let fitness = (it.is_present, !it.is_sick, it.priority > 0);
+        (fitness, merit, it.is_active, turn)
     };
     let successor = peers.into_iter().filter(may_succeed).max_by_key(rank);
     successor.map(|it| it.member)

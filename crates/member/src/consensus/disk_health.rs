@@ -8,10 +8,16 @@
 //! before all disks stalled together, so the proof is a *witness*: an entry that was appended well into the
 //! stall. The member supplies one, because all writers may be waiting for it.
 //!
+//! The data disk can hang on its own. Apply then stops once too many segments are unwritten, while the WAL still works. The
+//! rule looks only at that symptom, so it covers whatever else *blocks* apply. The log cannot show whether the others
+//! apply, so they say it: each heartbeat and each response tells whether its sender is [delayed](DiskHealth::is_delayed).
+//! A blocked leader hands over to a voter that is not, and a blocked follower steps aside under a leader that is not. It
+//! goes on storing entries, because the quorum may need that. If all are blocked, nobody acts.
+//!
 //! Time is counted in ticks, so a pause of the whole process is not blamed on the disk.
 
 use super::{RaftConfig, RaftRole, RaftStatus};
-use crate::condition::Disk;
+use crate::condition::{Disk, Reason};
 
 /// Election timeouts between two handovers by one member, unless its disk is [`Disk::Bypassed`].
 const HANDOVER_PAUSE_ELECTIONS: u64 = 60;
@@ -19,6 +25,8 @@ const HANDOVER_PAUSE_ELECTIONS: u64 = 60;
 pub(super) const HANDOVER_RETRY_ELECTIONS: u64 = 3;
 /// Election timeouts for which a member gives up its leader priority after a handover because it was slow.
 pub(super) const SLOW_PAUSE_ELECTIONS: u64 = 600;
+/// Apply counts as stalled after this many disk timeouts. It waits for whole segments, which take longer than WAL writes.
+const APPLY_STALL_TIMEOUTS: u64 = 6;
 /// A slow disk is judged over this many ticks.
 const SLOW_WINDOW_TICKS: u64 = 100;
 /// Fewer writes in a window could be a single stall.
@@ -30,7 +38,7 @@ const SLOW_FACTOR: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiskAction {
     AppendWitness,
-    HandOver,
+    HandOver(Reason),
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +52,10 @@ pub(super) struct DiskHealth {
     write: RunningWrite,
     /// The commit index at the last tick, and for how many ticks entries have waited behind it.
     uncommitted: (u64, u64),
+    /// The ticks in a row for which entries have waited for apply, and it has taken no step.
+    blocked_ticks: u64,
+    /// Whether the last heartbeat came from a leader whose own disks keep up.
+    is_leader_sound: bool,
     window: LatencyWindow,
     /// The verdict on the last complete window.
     is_slow: bool,
@@ -97,6 +109,24 @@ impl DiskHealth {
     }
 
     pub(super) fn condition(&self) -> Disk {
+        let apply = match self.is_apply_stalled() {
+            false => Disk::Working,
+            true if self.is_leader_sound && !self.are_commits_stalled() => Disk::Bypassed,
+            true => Disk::Behind,
+        };
+        self.wal_condition().max(apply)
+    }
+
+    pub(super) fn is_apply_stalled(&self) -> bool {
+        self.blocked_ticks > APPLY_STALL_TIMEOUTS * self.timeout_ticks
+    }
+
+    /// Whether the next tick may change the condition.
+    pub(super) fn is_apply_blocked(&self) -> bool {
+        self.blocked_ticks > 0
+    }
+
+    pub(super) fn wal_condition(&self) -> Disk {
         if self.timeout_ticks == 0 || self.write.ticks / 2 < self.timeout_ticks {
             Disk::Working
         } else if self.write.is_bypassed() {
@@ -115,9 +145,23 @@ impl DiskHealth {
             && self.uncommitted.1 / 2 >= self.timeout_ticks.max(self.election_ticks)
     }
 
-    /// Whether the running write is so slow that it, and not the leader's link, may be why entries are overdue.
-    pub(super) fn delays_entries(&self) -> bool {
-        self.write.ticks > self.election_ticks / 2
+    /// Whether the member waits for a disk, which it tells its peers long before it acts on that. It then makes no good
+    /// leader, and the leader's link is not to blame for entries that it lacks.
+    pub(super) fn is_delayed(&self) -> bool {
+        self.write.ticks.max(self.blocked_ticks) > self.election_ticks / 2
+    }
+
+    /// A leader that runs etcd or 0.4 never says that it is delayed.
+    pub(super) fn on_heartbeat(&mut self, is_leader_delayed: bool) {
+        self.is_leader_sound = !is_leader_delayed;
+    }
+
+    /// Called before each [`tick`](Self::tick).
+    pub(super) fn track_apply(&mut self, is_blocked: bool) {
+        self.blocked_ticks = match is_blocked && self.timeout_ticks > 0 {
+            true => self.blocked_ticks + 1,
+            false => 0,
+        };
     }
 
     /// A follower cannot tell whether its disk is still slow, so it does not ask for the leadership for a while.
@@ -148,6 +192,7 @@ impl DiskHealth {
         let is_leader = log.leadership.role == RaftRole::Leader;
         if is_leader {
             self.sample_latency(log, is_writing);
+            self.is_leader_sound = false;
         } else {
             // Only a leader hands over for being slow, and what it measured in an earlier term must not count in the
             // next.
@@ -156,6 +201,11 @@ impl DiskHealth {
         let (index, ticks) = self.uncommitted;
         let waits = log.committed.0 == index && log.last.0 > index;
         self.uncommitted = (log.committed.0, if waits { ticks + 1 } else { 0 });
+        let is_only_blocked = self.is_apply_stalled() && !self.are_commits_stalled();
+        if is_leader && is_only_blocked && self.may_hand_over(now) {
+            (self.handed_over_at, self.was_slow) = (Some(now), false);
+            return Some(DiskAction::HandOver(Reason::Unfit));
+        }
         if self.timeout_ticks == 0 || !is_writing {
             return None;
         }
@@ -179,7 +229,7 @@ impl DiskHealth {
         // A slow disk alone does no harm. It matters only while committed entries wait for it.
         if is_leader && (hangs || self.is_slow && is_behind) && self.may_hand_over(now) {
             (self.handed_over_at, self.was_slow) = (Some(now), !hangs);
-            return Some(DiskAction::HandOver);
+            return Some(DiskAction::HandOver(Reason::MustLeave));
         }
         None
     }
@@ -196,11 +246,11 @@ impl DiskHealth {
     }
 
     fn may_hand_over(&self, now: u64) -> bool {
-        // A bypassed leader serves nobody, so it tries again soon. In any other state, a handover may cost more than it
-        // gains.
-        let elections = match self.condition() {
-            Disk::Bypassed => HANDOVER_RETRY_ELECTIONS,
-            _ => HANDOVER_PAUSE_ELECTIONS,
+        // A bypassed or blocked leader serves nobody, so it tries again soon. In any other state, a handover may cost more
+        // than it gains.
+        let elections = match self.condition() == Disk::Bypassed || self.is_apply_stalled() {
+            true => HANDOVER_RETRY_ELECTIONS,
+            false => HANDOVER_PAUSE_ELECTIONS,
         };
         let pause = elections * self.election_ticks;
         self.handed_over_at.is_none_or(|last| now >= last + pause)

@@ -55,8 +55,8 @@ use start_marks::MarkTracker;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
-/// A member with priority 0, or one that `link_health` has just replaced, campaigns this many election timeouts late.
-/// By then every other voter has had its turn.
+/// A member with priority 0, one that cannot apply, or one that `link_health` has just replaced, campaigns this many
+/// election timeouts late. By then every other voter has had its turn.
 const ARBITER_DELAY_TIMEOUTS: usize = 2;
 
 /// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain
@@ -82,6 +82,8 @@ pub struct Consensus {
     /// Whether the member has added itself to the cluster, and may still wait for its vote.
     pub(crate) is_joining: bool,
     pub(crate) is_removed: bool,
+    /// Whether apply has had work since the previous tick, and has taken no step.
+    pub(crate) is_apply_blocked: bool,
     /// While there is no leader, the tick at which the last one was lost.
     leader_lost_at: Option<u64>,
     etcd_leader: etcd_leader::EtcdLeaderGuard,
@@ -303,6 +305,7 @@ impl Consensus {
             data: Data::Sound,
             is_joining: false,
             is_removed: false,
+            is_apply_blocked: false,
             leader_lost_at: None,
             preference: LeaderPreference::default(),
             disk: DiskHealth::new(&config),
@@ -451,6 +454,9 @@ impl Consensus {
                 self.shortage.on_measured(resource, shortage);
                 self.check_shortage();
             }
+            ConsensusInput::NoRoomForSnapshot(resource) => {
+                self.shortage.on_snapshot_refused(self.now, resource);
+            }
             ConsensusInput::PeerShortage(peer, notice) => self.on_shortage_of_peer(peer, notice),
             ConsensusInput::History(history) => self.on_history_check(history),
         }
@@ -554,7 +560,8 @@ impl Consensus {
         let has_peers = self.node.raft.prs().iter().count() > 1;
         let has_pending =
             !self.queued.is_empty() || !self.reads.is_empty() || !self.submitted.is_empty();
-        has_peers || has_pending || !self.leadership.alone || !self.shortage.is_idle()
+        let may_stall = !self.pending_appends.is_empty() || self.disk.is_apply_blocked();
+        has_peers || has_pending || may_stall || !self.leadership.alone || !self.shortage.is_idle()
     }
 
     /// The term of the last log entry.
@@ -598,7 +605,8 @@ impl Consensus {
                 matched: LogIndex(progress.matched),
                 is_active: MemberId(*id) == local_id || progress.recent_active,
                 is_present: self.retention.is_present(self.now, *id, &self.config),
-                is_sick: self.shortage.is_peer_short(MemberId(*id)),
+                is_sick: self.shortage.is_peer_short(MemberId(*id))
+                    || self.retention.is_delayed(*id),
                 priority: self.preference.priority_of(MemberId(*id)),
             })
             .collect();
@@ -785,7 +793,9 @@ impl Consensus {
     }
 
     fn ticks_until_campaign(&self) -> usize {
-        let is_last = self.config.leader_priority == 0 || self.link.holds_back();
+        let is_last = self.config.leader_priority == 0
+            || self.link.holds_back()
+            || self.disk.is_apply_stalled();
         let delay = usize::from(is_last) * ARBITER_DELAY_TIMEOUTS;
         self.seeded_election_timeout() + delay * self.config.election_ticks
     }

@@ -311,6 +311,8 @@ pub enum ConsensusInput {
     PeerRecord(MemberId, StartStatusAtPeer),
     /// A resource of this member is short, or has room again. Repeat it when the measurement changes.
     Shortage(Resource, Option<Shortage>),
+    /// The member has refused a snapshot, because it lacks this resource.
+    NoRoomForSnapshot(Resource),
     /// A peer is short.
     PeerShortage(MemberId, ShortageNotice),
     /// The result of comparing logs with a peer; see [`Consensus::require_history_check`].

@@ -39,6 +39,7 @@ struct FollowerPosition {
     index: u64,
     advanced_at: u64,
     responded_at: Option<u64>,
+    is_delayed: bool,
     /// Such a follower is busy, and may be silent for a moment. Giving up on it would start the next snapshot.
     is_behind_since_snapshot: bool,
     feed: WalFeed,
@@ -89,8 +90,14 @@ impl LogRetention {
         self.waiting = has_unapplied.then(|| unchanged.unwrap_or((applied, now)));
     }
 
-    pub(super) fn on_heartbeat_response(&mut self, now: u64, id: u64) {
-        self.follower(now, id).responded_at = Some(now);
+    pub(super) fn on_heartbeat_response(&mut self, now: u64, id: u64, is_delayed: bool) {
+        let follower = self.follower(now, id);
+        (follower.responded_at, follower.is_delayed) = (Some(now), is_delayed);
+    }
+
+    /// Whether the follower's last heartbeat response said that it waits for a disk.
+    pub(super) fn is_delayed(&self, id: u64) -> bool {
+        self.followers.get(&id).is_some_and(|it| it.is_delayed)
     }
 
     pub(super) fn on_disconnected(&mut self, id: u64) {
@@ -203,7 +210,7 @@ mod tests {
             retention.follower(0, 2).index = 10;
             retention.track_waiting(0, 20, has_unapplied);
             retention.track_waiting(later, applied_later, has_unapplied);
-            retention.on_heartbeat_response(later, 2);
+            retention.on_heartbeat_response(later, 2, false);
             retention.needed_in_wal_after(later, &archive, state_bytes, &config) == Some(10)
         };
         assert!(!is_kept(20, true, 100));

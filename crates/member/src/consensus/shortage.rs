@@ -15,7 +15,11 @@
 //!
 //! A member that is aside refuses clients, but follows the log for as long as its margin lasts, so that it can return at
 //! once. Then it *leaves the log*: it still votes, but is otherwise as silent as a dead member, for which every leader is
-//! prepared. It returns when it has room, or by a snapshot that fits.
+//! prepared. It returns when it has room, or by a snapshot that fits. If the cluster then stops for lack of it, it also
+//! spends its *last resort*: on a snapshot if one fits, and otherwise on the log.
+//!
+//! A member that has no room for the snapshot that it needs has left the log too, although it may be far from full. Every
+//! leader would send the next snapshot after the next heartbeat response, so it stays silent for a while after each refusal.
 //!
 //! Short members send their peers a [`ShortageNotice`]. If the voters with free capacity do not form a quorum, there is no
 //! trial and no member steps aside. Notices expire, so a dead member cannot block writes.
@@ -49,6 +53,8 @@ const TRIAL_ELECTIONS: u64 = 2;
 const OUTAGE_ELECTIONS: u64 = 3;
 /// Election timeouts between two snapshots that a leader offers to the same member.
 const OFFER_PAUSE_ELECTIONS: u64 = 10;
+/// Election timeouts for which a member is silent after each refused snapshot. The last number repeats.
+const REFUSAL_PAUSE_ELECTIONS: [u64; 3] = [5, 10, 15];
 /// A store has shrunk once it has lost one part in this many.
 const SHRUNK_DIVISOR: u64 = 4;
 
@@ -59,6 +65,8 @@ pub struct Shortage {
     pub is_acute: bool,
     /// The margin: how much of the log the member can still take, in bytes.
     pub spare_bytes: u64,
+    /// The last resort: how much it can take if the cluster depends on it, or for a snapshot. It includes the margin.
+    pub last_resort_bytes: u64,
 }
 
 /// What a short member tells its peers.
@@ -144,6 +152,14 @@ enum Phase {
     Aside(Resource),
 }
 
+/// The snapshots that the member has refused since it last followed the log.
+#[derive(Clone, Copy, Debug)]
+struct Refusals {
+    resource: Resource,
+    count: usize,
+    silent_until: u64,
+}
+
 /// See the module documentation. Times are ticks.
 #[derive(Debug, Default)]
 pub(super) struct ShortageRule {
@@ -156,8 +172,13 @@ pub(super) struct ShortageRule {
     log: LogFacts,
     phase: Phase,
     holds_until: u64,
-    /// How much of its margin the member has used for entries that the quorum did not need it for.
+    /// How much of its margin the member has used for entries that the quorum did not need it for. It includes the latest
+    /// of these appends, even if that did not fit.
     taken_bytes: u64,
+    latest_append_bytes: u64,
+    /// Whether the last resort has taken the place of the margin, until the others commit without this member again.
+    is_last_resort: bool,
+    refusals: Option<Refusals>,
     /// The last index of the latest append that the member has refused.
     refused_index: u64,
     /// The commit index behind which an entry waits, and since when.
@@ -180,10 +201,18 @@ impl ShortageRule {
 
     /// Whether neither this member nor a peer is short, so that there is nothing to update.
     pub(super) fn is_idle(&self) -> bool {
-        self.own.is_empty() && self.peers.is_empty() && self.phase == Phase::Fit
+        self.own.is_empty()
+            && self.peers.is_empty()
+            && self.phase == Phase::Fit
+            && self.refusals.is_none()
     }
 
     pub(super) fn on_measured(&mut self, resource: Resource, shortage: Option<Shortage>) {
+        // The free space already shows what the member has stored, and what compactions have freed since. The margin of
+        // the memory is a fixed allowance instead.
+        if self.acute().is_some_and(|(it, _)| it == resource) && resource == Resource::Disk {
+            self.taken_bytes = u64::from(self.has_left_log()) * self.latest_append_bytes;
+        }
         match shortage {
             Some(shortage) => self.own.insert(resource, shortage),
             None => self.own.remove(&resource),
@@ -196,7 +225,22 @@ impl ShortageRule {
 
     /// A snapshot replaces whatever the member has taken from the log.
     pub(super) fn on_snapshot(&mut self) {
-        self.taken_bytes = 0;
+        (self.taken_bytes, self.refusals) = (0, None);
+    }
+
+    pub(super) fn on_snapshot_refused(&mut self, now: u64, resource: Resource) {
+        let count = self.refusals.map_or(0, |it| it.count);
+        let pause = REFUSAL_PAUSE_ELECTIONS[count.min(REFUSAL_PAUSE_ELECTIONS.len() - 1)];
+        self.refusals = Some(Refusals {
+            resource,
+            count: count + 1,
+            silent_until: now + pause * self.election_ticks,
+        });
+    }
+
+    /// An append continues the member's log, so it needs no snapshot.
+    pub(super) fn on_log_continued(&mut self) {
+        self.refusals = None;
     }
 
     /// The leader has committed the entry before an append, and more.
@@ -217,8 +261,9 @@ impl ShortageRule {
         if !self.has_left_log() && (is_committed || self.is_aside()) {
             let cost = cost(resource);
             self.taken_bytes += cost;
+            self.latest_append_bytes = cost;
             // Also without a trial: a committed backlog shows that the others have done without this member.
-            if cost > 0 && self.taken_bytes > shortage.spare_bytes {
+            if cost > 0 && self.taken_bytes > self.margin(shortage) {
                 self.step_aside(resource);
             }
         }
@@ -233,6 +278,13 @@ impl ShortageRule {
         (self.now, self.log) = (now, log);
         let lifetime = self.election_ticks;
         self.peers.retain(|_, (_, at)| now < *at + lifetime);
+        self.refusals.take_if(|_| self.log.is_leader);
+        // The leader may have lacked just this member's answers, and its successor may have a smaller store.
+        if let Some(refusals) = self.refusals.as_mut().filter(|_| !self.log.has_leader) {
+            refusals.silent_until = now;
+        }
+        // A snapshot has had its chance by then, which the log would spoil.
+        self.is_last_resort |= self.has_outage_lasted(2 * OUTAGE_ELECTIONS);
         let action = match self.acute() {
             Some((resource, _)) => self.advance(resource),
             None => {
@@ -252,7 +304,7 @@ impl ShortageRule {
 
     fn recover(&mut self) {
         (self.holds_until, self.taken_bytes, self.refused_index) = (0, 0, 0);
-        self.waiting = None;
+        (self.waiting, self.is_last_resort) = (None, false);
         let log = &self.log;
         let is_far_behind =
             self.is_behind() || log.committed > log.applied + PENDING_APPLY_ENTRIES_MAX;
@@ -341,6 +393,7 @@ impl ShortageRule {
     }
 
     fn step_aside(&mut self, resource: Resource) {
+        self.is_last_resort &= !matches!(self.phase, Phase::Trial { .. });
         (self.phase, self.holds_until) = (Phase::Aside(resource), 0);
     }
 }
@@ -352,6 +405,7 @@ impl ShortageRule {
         let is_aside = self.phase == Phase::Aside(resource);
         let is_full = self.own.get(&resource).is_some_and(|it| it.is_acute);
         match self.holder(resource, local) {
+            _ if self.refusals.is_some_and(|it| it.resource == resource) => Supply::LeftLog,
             _ if is_aside && self.has_left_log() => Supply::LeftLog,
             _ if is_aside => Supply::Aside,
             Some(_) if is_full => Supply::FullButNeeded,
@@ -366,7 +420,7 @@ impl ShortageRule {
     }
 
     fn has_left_log(&self) -> bool {
-        let is_spent = |(_, it): (_, Shortage)| self.taken_bytes > it.spare_bytes;
+        let is_spent = |(_, it): (_, Shortage)| self.taken_bytes > self.margin(it);
         self.is_aside() && self.acute().is_some_and(is_spent)
     }
 
@@ -384,6 +438,7 @@ impl ShortageRule {
     pub(super) fn is_silent(&self) -> bool {
         // After a lost leader, the next one may need the answers to keep its quorum, and to serve reads.
         self.has_left_log() && self.is_behind() && self.in_doubt_since.is_none()
+            || self.refusals.is_some_and(|it| self.now < it.silent_until)
     }
 
     /// The member for whose sake writes that add data are held, if any. `local` is this member.
@@ -474,13 +529,10 @@ impl ShortageRule {
         let own = self.footprint.of(resource);
         // The old state stays until the new one is complete. Memory has a reserve for that, and the disk does not.
         let capacity = match resource {
-            Resource::Disk => shortage.spare_bytes,
-            Resource::Memory => own + shortage.spare_bytes,
+            Resource::Disk => shortage.last_resort_bytes,
+            Resource::Memory => own + shortage.last_resort_bytes,
         };
-        let outage = OUTAGE_ELECTIONS * self.election_ticks;
-        let is_outage = self
-            .in_doubt_since
-            .is_some_and(|at| self.now >= at + outage);
+        let is_outage = self.has_outage_lasted(OUTAGE_ELECTIONS);
         // Only a member that has left the log wants a snapshot. Unless the cluster depends on its return, it waits for
         // a store that has shrunk, because one of the same size would leave it just as full.
         match self.has_left_log() {
@@ -488,6 +540,17 @@ impl ShortageRule {
             true if is_outage || self.is_quorum_short() => capacity,
             true => capacity.min(own - own / SHRUNK_DIVISOR),
         }
+    }
+
+    fn margin(&self, shortage: Shortage) -> u64 {
+        match self.is_last_resort {
+            true => shortage.last_resort_bytes,
+            false => shortage.spare_bytes,
+        }
+    }
+
+    fn has_outage_lasted(&self, elections: u64) -> bool {
+        (self.in_doubt_since).is_some_and(|at| self.now >= at + elections * self.election_ticks)
     }
 
     fn acute(&self) -> Option<(Resource, Shortage)> {

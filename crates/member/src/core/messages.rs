@@ -92,6 +92,8 @@ pub enum CoreInput {
     LowDiskSpace(Option<u64>),
     /// A resource of this member is short, or has room again. Repeat it when the measurement changes.
     Shortage(Resource, Option<Shortage>),
+    /// The member has refused a snapshot, because it lacks this resource.
+    NoRoomForSnapshot(Resource),
     /// A peer is short.
     PeerShortage(MemberId, ShortageNotice),
     /// Flushes buffered WAL data, because the process is about to exit.

@@ -102,6 +102,7 @@ impl Core {
     }
 
     pub(super) fn step_apply(&mut self) {
+        self.has_apply_stepped = true;
         if let Some(input) = self.queues.apply.pop_front() {
             // A batch never mixes replayed and new entries, so one answer holds for the whole step.
             let replayed = self.replay_progress().is_some();

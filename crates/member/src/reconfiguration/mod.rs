@@ -112,7 +112,7 @@ impl ChangeRules<'_> {
     /// Checks a request to promote a learner, on the leader.
     ///
     /// # Errors
-    /// The learner is unknown or behind, or too few of the new voters have started.
+    /// The learner is unknown, behind or sick, or too few of the new voters have started.
     pub fn may_promote(&self, id: MemberId, progress: &[PeerProgress]) -> Result<(), RequestError> {
         check_learner_in_sync(progress, self.local, id)?;
         let voters = || {

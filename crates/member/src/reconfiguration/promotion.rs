@@ -24,22 +24,24 @@ pub(super) fn check_learner_in_sync(
     };
     let learner_index = matched(learner).ok_or(RequestError::MemberNotFound)?;
     let leader_index = matched(leader).unwrap_or_default();
-    if learner_index * 100 < leader_index * READY_PERCENT {
+    // The quorum might need the new voter, and writes would then wait for it.
+    let is_sick = (progress.iter()).any(|it| it.member == learner && it.is_sick);
+    if is_sick || learner_index * 100 < leader_index * READY_PERCENT {
         return Err(RequestError::LearnerNotReady);
     }
     Ok(())
 }
 
-/// The learners that are active and close enough to the end of the log to be promoted automatically.
+/// The learners that are active, not sick, and close enough to the end of the log to be promoted automatically.
 pub(super) fn caught_up_learners(
     progress: &[PeerProgress],
     leader: MemberId,
 ) -> BTreeSet<MemberId> {
     let end = progress.iter().find(|peer| peer.member == leader);
     let end = end.map_or(LogIndex(0), |leader| leader.matched);
-    let learners = progress
-        .iter()
-        .filter(|peer| peer.is_learner && peer.is_active && peer.matched > LogIndex(0));
+    let learners = progress.iter().filter(|peer| {
+        peer.is_learner && peer.is_active && !peer.is_sick && peer.matched > LogIndex(0)
+    });
     learners
         .filter(|learner| end.0.saturating_sub(learner.matched.0) <= ENTRIES_BEHIND_MAX)
         .map(|learner| learner.member)

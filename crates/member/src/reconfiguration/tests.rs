@@ -160,3 +160,15 @@ fn automatic_promotion_follows_the_rule_of_a_join_and_skips_replicas() {
     assert_eq!(rules.learners_to_promote(&all, &replicas), [MemberId(2)]);
     assert_eq!(rules.learners_to_promote(&[], &replicas), []);
 }
+
+#[test]
+fn sick_learner_is_promoted_neither_on_request_nor_automatically() {
+    let sick = PeerProgress {
+        is_sick: true,
+        ..progress(2, 9)
+    };
+    let all = [progress(1, 9), sick];
+    let requested = check_learner_in_sync(&all, MemberId(1), MemberId(2));
+    assert_eq!(requested, Err(RequestError::LearnerNotReady));
+    assert_eq!(caught_up_learners(&all, MemberId(1)), BTreeSet::new());
+}

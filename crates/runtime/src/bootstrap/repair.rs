@@ -1,6 +1,7 @@
 //! Fetches a peer's state in place of a defective checkpoint; see [`kvorum_member::repair`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_config::Config;
@@ -19,7 +20,7 @@ use super::member_lists::{fetch_member_lists, peer_timeout};
 use super::peer_urls::configured_peer_urls;
 use crate::disk::defects::unix_seconds;
 use crate::peer::Dialer;
-use crate::peer::state::{FetchError, StateDownload};
+use crate::peer::state::{FetchError, RepairingPort, StateDownload};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -30,7 +31,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub fn repair(start: &mut Start<OsVfs>, context: &StartContext<'_>) -> Result<(), Refusal> {
     let files = &start.files.clone();
     start.repair(unix_seconds(), |plan| {
-        receive_from_any_peer(plan, files, context)
+        context.answer_peers(Some(Arc::new(RepairingPort)));
+        let received = receive_from_any_peer(plan, files, context);
+        context.answer_peers(None);
+        received
     })
 }
 

@@ -149,6 +149,10 @@ pub async fn promote_learner(
     token: Option<&[u8]>,
 ) -> Result<UpdatedMemberList, RequestError> {
     let outcome = match promote_as_leader(member, id).await {
+        // A leader that runs etcd or 0.4 would not look at that.
+        Err(RequestError::NotLeader) if member.peers_aside().await.contains(&id) => {
+            Err(RequestError::LearnerNotReady)
+        }
         // Forward the promotion only if the leader can authenticate the caller: a token can be forwarded, a
         // client certificate cannot.
         Err(RequestError::NotLeader) if token.is_some() || !member.is_auth_enabled() => {

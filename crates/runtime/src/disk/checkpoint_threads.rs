@@ -70,7 +70,7 @@ impl CheckpointThreads {
         };
         let latency = load.latency();
         let finished = Arc::clone(&unfinished);
-        let mut run = throttled_job_runner(executor.clone(), latency, pace);
+        let mut run = throttled_job_runner(executor.clone(), latency, metrics, pace);
         let commits = Arc::clone(metrics);
         let run = move |job, queue: &mut CheckpointJobQueue| {
             let commits = commits_checkpoint(&job).then_some(&commits.backend_commit);
@@ -90,18 +90,18 @@ impl CheckpointThreads {
         spawn_job_thread("state", jobs, run, Arc::clone(completions))?;
         let (merge_jobs, jobs) = channel();
         let mut throttle = IoThrottle::new(latency.clone(), MERGE_BYTES_PER_SECOND_MAX);
-        let metrics = Arc::clone(metrics);
+        let copier = Arc::clone(metrics);
         let pace = move |bytes: usize| {
             let pause =
                 throttle.adjust_rate_and_compute_delay(bytes.max(MERGE_STEP_BYTES_MIN) as u64);
-            metrics.copied_bytes.add(bytes as u64);
-            metrics.copier_speed.set(throttle.bytes_per_second() as f64);
+            copier.copied_bytes.add(bytes as u64);
+            copier.copier_speed.set(throttle.bytes_per_second() as f64);
             kvorum_threads::sleep(pause);
         };
         spawn_job_thread(
             "copier",
             jobs,
-            throttled_job_runner(executor, latency, pace),
+            throttled_job_runner(executor, latency, metrics, pace),
             Arc::clone(completions),
         )?;
         Ok(Self {
@@ -178,6 +178,7 @@ struct JobThrottleAndRetry<'a, V, P> {
     pace: &'a mut P,
     executor: &'a StateJobExecutor<V>,
     queue: &'a mut CheckpointJobQueue,
+    metrics: &'a Metrics,
     is_waiting: bool,
 }
 
@@ -193,6 +194,7 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
         if kvorum_threads::is_stopping() {
             return false;
         }
+        self.metrics.disk_refusals.add(error.is_disk_full().into());
         if !std::mem::replace(&mut self.is_waiting, true) {
             let error = format_error_chain(error);
             warn!(
@@ -216,17 +218,19 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
 fn throttled_job_runner<V: Vfs, P: FnMut(usize) + Send + 'static>(
     executor: StateJobExecutor<V>,
     latency: &WalLatency,
+    metrics: &Arc<Metrics>,
     mut pace: P,
 ) -> impl FnMut(StateJob, &mut CheckpointJobQueue) -> Result<StateJobDone, CheckpointFileError>
 + Send
 + use<V, P> {
-    let latency = latency.clone();
+    let (latency, metrics) = (latency.clone(), Arc::clone(metrics));
     move |job, queue| {
         let _io_guard = latency.begin_background_io();
         let mut progress = JobThrottleAndRetry {
             pace: &mut pace,
             executor: &executor,
             queue,
+            metrics: &metrics,
             is_waiting: false,
         };
         executor.run_with_observer(job, &mut progress)

@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use kvorum_member::consensus::{Resource, Shortage};
 use kvorum_member::core;
 use kvorum_member::disk_space::{
-    DiskSpaceTracker, FreeBytesAndInodes, POLL_INTERVAL_MIN, ReserveAction, SpaceRequirements,
+    DiskSpaceTracker, FreeBytesAndInodes, HiddenQuota, POLL_INTERVAL_MIN, ReserveAction,
+    SpaceRequirements,
 };
 use kvorum_storage::reserve::DiskReserve;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
@@ -17,8 +18,8 @@ use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::data_directory::DataDirectory;
-use crate::MemberHandle;
-use crate::memory::MemoryPlan;
+use crate::memory::{MemoryPlan, system};
+use crate::{MemberHandle, MonotonicClock};
 
 /// Retry delay after failing to read the free disk space.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -35,6 +36,10 @@ pub struct DiskSpaceMonitor {
     /// The WAL may be on a separate disk, which has no reserved space.
     wal_path: PathBuf,
     space: DiskSpaceTracker,
+    quota: HiddenQuota,
+    /// Whether the disk has refused space since the last probe for a quota.
+    was_refused: bool,
+    clock: MonotonicClock,
     previous_free_bytes: u64,
     /// What a delete of all keys would write.
     tombstone_bytes: u64,
@@ -48,6 +53,8 @@ struct FreeSpaceSample {
     /// The WAL or state directory, whichever has less free disk space.
     path: PathBuf,
     free: FreeBytesAndInodes,
+    /// What `statfs` shows as free on the disk of the state.
+    visible: FreeBytesAndInodes,
     needs: SpaceRequirements,
     is_cleaning_due: bool,
     is_filling: bool,
@@ -72,6 +79,9 @@ impl DiskSpaceMonitor {
             state_path: state.clone(),
             wal_path: directory.files().wal.clone(),
             space: DiskSpaceTracker::new(is_held),
+            quota: HiddenQuota::default(),
+            was_refused: false,
+            clock: MonotonicClock::start(),
             previous_free_bytes: 0,
             tombstone_bytes: 0,
             // The start may need the inode of the reserve.
@@ -98,6 +108,11 @@ impl DiskSpaceMonitor {
         let mut state = disk(&self.state_path)?;
         // The WAL directory does not exist before the first start.
         let log = disk(&self.wal_path).unwrap_or(state);
+        let visible = state.0;
+        if let Some(limit_bytes) = self.quota.limit_bytes() {
+            state.0.bytes = (state.0.bytes).min(limit_bytes.saturating_sub(self.used_bytes()));
+            state.1.bytes = state.1.bytes.min(limit_bytes);
+        }
         let total = state.1.fieldwise_min(log.1);
         let mut needs = SpaceRequirements::new(total, stored_bytes);
         if !self.needs_inodes {
@@ -117,6 +132,7 @@ impl DiskSpaceMonitor {
                 false => self.state_path.clone(),
             },
             free: state.0.fieldwise_min(log.0),
+            visible,
             needs,
             is_cleaning_due: false,
             is_filling: needs.is_filling(state.0.bytes, state.1.bytes, stored_bytes),
@@ -124,8 +140,36 @@ impl DiskSpaceMonitor {
         })
     }
 
+    /// What the member's files take. A WAL elsewhere is taken to be under the same quota, as it is under a user's.
+    fn used_bytes(&self) -> u64 {
+        let member = self.state_path.parent().unwrap_or(&self.state_path);
+        let wal = Some(&self.wal_path).filter(|it| !it.starts_with(member));
+        system::file_bytes(member) + wal.map_or(0, |it| system::file_bytes(it))
+    }
+
+    /// Returns whether it has probed, which releases the reserve.
+    fn probe_for_quota_if_due(&mut self, sample: &FreeSpaceSample) -> io::Result<bool> {
+        // On a tmpfs, a probe would take memory.
+        let was_refused = std::mem::take(&mut self.was_refused) && !self.memory.is_on_tmpfs;
+        let is_low = self.space.is_low() || !sample.free.is_at_least(sample.needs.free);
+        let (now, disk) = (self.clock.now(), (sample.visible, sample.needs));
+        let Some(asked) = self.quota.take_probe(now, disk, was_refused, is_low) else {
+            return Ok(false);
+        };
+        self.space.on_reserve_result(None);
+        let (granted, before) = (self.reserve.probe(asked)?, self.quota.limit_bytes());
+        self.quota.on_probed(asked, granted, self.used_bytes());
+        if let (None, Some(limit_bytes)) = (before, self.quota.limit_bytes()) {
+            info!(path = %self.state_path.display(), limit_bytes, "the disk grants less than it reports as free, probably because of a quota");
+        }
+        Ok(true)
+    }
+
     fn measure_and_adjust_reserve(&mut self, stored_bytes: u64) -> io::Result<FreeSpaceSample> {
         let mut sample = self.measure_free_space(stored_bytes)?;
+        if self.probe_for_quota_if_due(&sample)? {
+            sample = self.measure_free_space(stored_bytes)?;
+        }
         match self.space.on_free_space_measured(sample.free, sample.needs) {
             Some(ReserveAction::Release) => {
                 self.reserve.release()?;
@@ -133,8 +177,9 @@ impl DiskSpaceMonitor {
                 sample = self.measure_free_space(stored_bytes)?;
             }
             Some(ReserveAction::Reserve(bytes)) => {
-                let taken = self.reserve.try_allocate(bytes)?;
-                self.space.on_reserve_result(taken);
+                let is_taken = self.reserve.try_allocate(bytes)?;
+                self.space.on_reserve_result(is_taken.then_some(bytes));
+                self.was_refused = !is_taken;
             }
             None => {}
         }
@@ -145,7 +190,7 @@ impl DiskSpaceMonitor {
     fn next_poll_delay(&mut self, sample: &FreeSpaceSample) -> Duration {
         let free_bytes = sample.free.bytes;
         let before = std::mem::replace(&mut self.previous_free_bytes, free_bytes);
-        match self.space.is_low() || sample.free.files == 0 {
+        match self.space.is_low() || self.was_refused || sample.free.files == 0 {
             true => POLL_INTERVAL_MIN,
             false => sample.needs.poll_interval(free_bytes, free_bytes < before),
         }
@@ -168,6 +213,7 @@ pub fn spawn_monitor_thread(member: MemberHandle, monitor: DiskSpaceMonitor) {
 fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMonitor) {
     let mut cleanup: Option<JoinHandle<()>> = None;
     let mut reporter = LowSpaceReporter::default();
+    let (refusals, mut refusals_seen) = (&member.metrics().disk_refusals, 0);
     while !member.is_stopping() {
         if member.notice_blocked_write() {
             // The blocked thread may be the worker that polls the sockets. Another takes that over only when it wakes.
@@ -176,7 +222,11 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
         let stored_bytes = member.with_read_view(|view| view.keys.sizes().total_bytes);
         monitor.tombstone_bytes = member.with_read_view(|view| view.keys.tombstone_bytes_max());
         monitor.needs_inodes = monitor.vfs.take_failed_creation() || monitor.space.is_low();
-        let pause = match monitor.measure_and_adjust_reserve(stored_bytes) {
+        monitor.was_refused |= refusals.value() > refusals_seen;
+        let sample = monitor.measure_and_adjust_reserve(stored_bytes);
+        // A write that was refused during a probe must not cause the next one.
+        refusals_seen = refusals.value();
+        let pause = match sample {
             Ok(sample) => {
                 publish_space(member, &monitor.space, &sample, &mut reporter);
                 reporter.log_space_status(&monitor, &sample);

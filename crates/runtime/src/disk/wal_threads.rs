@@ -25,11 +25,14 @@ use crate::disk::wal_reader::{self, ReadRequest};
 use crate::pacing::io_throttle::WalLatency;
 use kvorum_config::GoDuration;
 use kvorum_logging::format_error_chain;
+use kvorum_member::disk_space::POLL_INTERVAL_MIN;
 use kvorum_metrics::Metrics;
 
 /// Longer writes are logged. Source: etcd v3.7.1 `server/storage/wal/wal.go`, `warnSyncDuration`.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 const DESCRIPTOR_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often a write that the disk has no space for is repeated. That takes four polls of a disk that seems roomy.
+const SPACE_RETRIES: u32 = 40;
 
 type ForegroundJobRunner = Arc<Mutex<dyn FnMut(&WalJob) -> Result<(), WalError> + Send>>;
 
@@ -196,6 +199,29 @@ fn wait_for_descriptors(mut run: impl FnMut() -> Result<(), WalError>) -> Result
     }
 }
 
+/// Gives the disk monitor time to release the reserve, which must never be the reason why a member stops. Repeating a
+/// write is safe: all earlier ones are durable, and it writes all its bytes again before it syncs them.
+fn wait_for_space(
+    job: &WalJob,
+    metrics: &Metrics,
+    mut run: impl FnMut() -> Result<(), WalError>,
+) -> Result<(), WalError> {
+    let is_write = matches!(job.work, WalDiskOp::Write { .. });
+    for _ in 0..SPACE_RETRIES {
+        match run() {
+            // A rotation may have failed in the sync of its directory, which cannot be repeated.
+            Err(WalError::DiskFull { operation, .. })
+                if is_write || !operation.starts_with("renaming") =>
+            {
+                metrics.disk_refusals.increment();
+                kvorum_threads::sleep(POLL_INTERVAL_MIN);
+            }
+            done => return done,
+        }
+    }
+    run()
+}
+
 fn run_foreground_job(executor: &ForegroundJobRunner, job: &WalJob) -> Result<(), WalError> {
     // No write may follow one that was left half done.
     let mut run = executor.lock().expect("no WAL job has panicked");
@@ -210,7 +236,7 @@ fn run_job_and_record_latency<V: Vfs>(
 ) -> Result<(), WalError> {
     let before = executor.counters().bytes_written;
     let started = Instant::now();
-    wait_for_descriptors(|| executor.run(job))?;
+    wait_for_space(job, metrics, || wait_for_descriptors(|| executor.run(job)))?;
     if matches!(job.work, WalDiskOp::Write { .. }) {
         let bytes = executor.counters().bytes_written - before;
         let took = started.elapsed();

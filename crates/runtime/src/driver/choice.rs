@@ -71,6 +71,8 @@ pub(super) enum WalWriter {
 pub(super) struct WalWrite {
     pub(super) is_small: bool,
     pub(super) has_peers: bool,
+    /// A request waits for its proposal.
+    pub(super) is_awaited: bool,
     pub(super) commands_in_iteration: usize,
     /// The driver has already written a group in this iteration.
     pub(super) wrote_inline: bool,
@@ -79,6 +81,11 @@ pub(super) struct WalWrite {
 pub(super) fn choose_wal_writer(write: WalWrite) -> WalWriter {
     // A chain of groups, as when many leases expire at once, would starve other commands.
     if !write.is_small || write.wrote_inline {
+        return WalWriter::WalThread;
+    }
+    // The driver takes no keep-alives while it writes. That risk is not worth taking for a write of the member's own, such as
+    // that of the commit index, which nobody wants sooner.
+    if !write.is_awaited {
         return WalWriter::WalThread;
     }
     // Peers expect heartbeats even while the disk hangs.
@@ -150,10 +157,16 @@ mod tests {
             let write = WalWrite {
                 is_small,
                 has_peers,
+                is_awaited: true,
                 commands_in_iteration: commands,
                 wrote_inline,
             };
             assert_eq!(choose_wal_writer(write), expected, "{write:?}");
+            let own = WalWrite {
+                is_awaited: false,
+                ..write
+            };
+            assert_eq!(choose_wal_writer(own), WalThread, "{own:?}");
         }
     }
 }

@@ -42,8 +42,8 @@ impl MemoryPressure {
         self.free_bytes.store(bytes.max(1), Ordering::Relaxed);
     }
 
-    /// Whether a second store stays within the limit, as far as is known.
-    pub(crate) fn has_room_for(&self, store: StoreFootprint) -> bool {
+    /// By how much a second store would exceed the limit, as far as is known.
+    pub(crate) fn missing_bytes_for(&self, store: StoreFootprint) -> u64 {
         let files = if self.is_on_tmpfs {
             store.disk_bytes
         } else {
@@ -51,7 +51,10 @@ impl MemoryPressure {
         };
         let free_bytes = self.free_bytes.load(Ordering::Relaxed);
         // Before the first measurement the value is 0, which `set_free_bytes` never stores.
-        free_bytes == 0 || store.memory_bytes.saturating_add(files) <= free_bytes
+        match free_bytes {
+            0 => 0,
+            _ => (store.memory_bytes.saturating_add(files)).saturating_sub(free_bytes),
+        }
     }
 
     /// Whether writes will soon be held back, so that freeing memory is urgent.

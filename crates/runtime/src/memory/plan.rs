@@ -217,6 +217,7 @@ impl MemoryPlan {
                 || needed_bytes >= self.critical_bytes()
                 || refused_for >= PEAK_LENGTH_MAX,
             spare_bytes: self.percent(2),
+            last_resort_bytes: self.percent(2),
         })
     }
 

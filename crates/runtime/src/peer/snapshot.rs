@@ -20,6 +20,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_member::condition::Resource;
 use tokio::sync::oneshot;
 
 /// POST sends a snapshot as checkpoint files. GET returns the newest supported format version.
@@ -78,7 +79,7 @@ type SnapshotChunk = Option<Bytes>;
 #[derive(Debug, PartialEq, Eq)]
 enum SnapshotRejection {
     /// The disk or the memory has no space for the snapshot.
-    NoSpace(String),
+    NoSpace(Resource, String),
     /// The snapshot was rejected for another reason.
     Other(String),
 }
@@ -86,7 +87,7 @@ enum SnapshotRejection {
 impl SnapshotRejection {
     fn http_status_and_message(&self) -> (u16, &str) {
         match self {
-            SnapshotRejection::NoSpace(text) => (NO_SPACE_STATUS, text),
+            SnapshotRejection::NoSpace(_, text) => (NO_SPACE_STATUS, text),
             SnapshotRejection::Other(text) => (500, text),
         }
     }

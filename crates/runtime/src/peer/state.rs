@@ -8,7 +8,10 @@ use bytes::Bytes;
 use kvorum_member::backend::BackendExport;
 use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
 use kvorum_member::repair::{StateOffer, StateRequest};
-use kvorum_transport::{HttpBody, HttpConnection, OutgoingHttpBody, OutgoingRequest};
+use kvorum_transport::{
+    HttpBody, HttpConnection, HttpRequest, HttpResponseFuture, OutgoingHttpBody, OutgoingRequest,
+    PageHandler, http_responses,
+};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tracing::warn;
@@ -35,6 +38,18 @@ const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFERED_CHUNKS_MAX: usize = 8;
 const REFUSAL_BYTES_MAX: usize = 4096;
+
+/// The peer port of a member that is being repaired, from which `doctor` learns to leave it alone.
+pub(crate) struct RepairingPort;
+
+impl PageHandler for RepairingPort {
+    fn handle(&self, request: HttpRequest) -> HttpResponseFuture {
+        // After `STATUS_NOT_YET`, two members that are both being repaired would wait for each other.
+        let status = if request.path == PATH { 409 } else { 503 };
+        let response = http_responses::error(status, "this member is waiting to be repaired");
+        Box::pin(async { response })
+    }
+}
 
 /// Why a peer has not sent its state.
 pub(crate) struct FetchError {

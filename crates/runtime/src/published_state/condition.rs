@@ -72,16 +72,27 @@ impl PublishedState {
 
     fn report_change(&self, before: Condition, condition: Condition) {
         let metrics = self.metrics();
+        // The new series comes first, so that no scrape finds none.
+        let [old, new] = [json!(before), json!(condition)];
+        let [old, new] = [&old, &new]
+            .map(|it| Condition::ASPECTS.map(|aspect| it[aspect].as_str().unwrap_or_default()));
+        metrics.condition.with_labels(&new).set(1.0);
+        if old != new {
+            metrics.condition.remove(&old);
+        }
+        if before.has_left_log() && !condition.has_left_log() {
+            metrics.snapshot_missing.set(0.0);
+        }
         let is_stalled = condition.disk >= Disk::Stalled;
         metrics.disk_stalled.set(f64::from(is_stalled));
         (metrics.commits_stalled).set(f64::from(condition.quorum == Quorum::Stalled));
         if is_stalled && before.disk == Disk::Working {
             warn!(
-                "disk has stalled: a WAL write has not finished within twice --kvorum-disk-timeout"
+                "disk has stalled: a write to the WAL or the data directory does not finish in time (--kvorum-disk-timeout)"
             );
             metrics.disk_stalls.increment();
         } else if !is_stalled && before.disk != Disk::Working {
-            info!("disk works again: the stalled WAL write has finished");
+            info!("disk works again: the stalled write has finished");
         }
         if condition.aside() == before.aside() {
             return;

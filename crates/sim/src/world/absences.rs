@@ -74,7 +74,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn add_and_await_member(&mut self, is_learner: bool) -> Verdict<NodeIndex> {
+    pub(super) fn add_and_await_member(&mut self, is_learner: bool) -> Verdict<NodeIndex> {
         self.await_condition(KEEPS_WORKING, |world| {
             let (Some(leader), Some(membership)) = (world.leader(), world.newest_membership())
             else {

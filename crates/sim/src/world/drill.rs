@@ -44,6 +44,8 @@ pub enum FaultDrill {
     Liveness,
     /// Likewise, with members that are short of disk space or memory; see `shortages`.
     Shortages,
+    /// Likewise, with two faults at once on any cluster; see `pairs`.
+    Pairs,
     /// A short run in which checkpoints are damaged and repaired all the time; see `damage`.
     Repairs,
     /// A short run that loses its quorum; see `lost_quorum`.
@@ -84,7 +86,7 @@ impl FaultDrill {
 
     /// Whether nothing but the drill's own faults may delay a request.
     pub(super) fn has_deadlines(self) -> bool {
-        matches!(self, Self::Liveness | Self::Shortages)
+        matches!(self, Self::Liveness | Self::Shortages | Self::Pairs)
     }
 
     /// The drill's name on the command line.
@@ -99,6 +101,7 @@ impl FaultDrill {
             FaultDrill::Snapshots => "snapshots",
             FaultDrill::Liveness => "liveness",
             FaultDrill::Shortages => "shortages",
+            FaultDrill::Pairs => "pairs",
             FaultDrill::Repairs => "repairs",
             FaultDrill::Recoveries => "recoveries",
             FaultDrill::Replicas => "replicas",
@@ -142,6 +145,7 @@ impl Simulation {
                 FaultDrill::Elections
                 | FaultDrill::Liveness
                 | FaultDrill::Shortages
+                | FaultDrill::Pairs
                 | FaultDrill::Absences,
             ) => {
                 return;
@@ -184,6 +188,7 @@ impl Simulation {
                 FaultDrill::Elections
                 | FaultDrill::Liveness
                 | FaultDrill::Shortages
+                | FaultDrill::Pairs
                 | FaultDrill::Absences,
             )
             | None => {}
@@ -285,6 +290,7 @@ impl Simulation {
             "apply stalls",
         );
         self.nodes[node_index].stalled_until = self.now + connected + isolated + slack;
+        self.note_trouble(node_index, self.nodes[node_index].stalled_until);
         let length = isolated;
         self.schedule(connected, SimEvent::Isolate { node_index, length });
         if let (Some(membership), Some(leader)) = (self.newest_membership(), self.leader()) {

@@ -37,7 +37,12 @@ impl Simulation {
     pub(super) fn inject_random_fault(&mut self) {
         let is_scripted = matches!(
             self.config.drill,
-            Some(FaultDrill::Liveness | FaultDrill::Shortages | FaultDrill::Absences)
+            Some(
+                FaultDrill::Liveness
+                    | FaultDrill::Shortages
+                    | FaultDrill::Pairs
+                    | FaultDrill::Absences
+            )
         );
         if self.is_recovering || is_scripted {
             return;

@@ -19,7 +19,7 @@ macro_rules! core_inputs {
 core_inputs! {
     Tick, LogRead, Propose, ProposeConfChange, Read, JobDone, StateDone, KeepAlive, TimeToLive, Message, Snapshot, Unreachable,
     NotForwarded, Blocked, SnapshotSent, PeerDisconnected, Removed, AdvanceElection, TransferLeader, Defragment,
-    Checkpoint, LowDiskSpace, Shortage, PeerShortage, Flush, Compared, Joining, PeerRecord, History,
+    Checkpoint, LowDiskSpace, Shortage, NoRoomForSnapshot, PeerShortage, Flush, Compared, Joining, PeerRecord, History,
 }
 
 /// The kinds of input that a process has received. Counting each input by name would slow the run down.

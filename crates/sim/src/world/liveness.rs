@@ -82,6 +82,9 @@ impl LivenessDrill<'_> {
         self.await_healthy_cluster()?;
         // Followers forward nothing before the first request, which a real leader makes by publishing its attributes.
         self.write_through(self.leader);
+        if self.world.is_drill_active(FaultDrill::Pairs) {
+            return self.run_pairs_of_faults(end);
+        }
         // Its faults can cut off the member that a lease holder uses.
         while self.world.is_drill_active(FaultDrill::Shortages) {
             if self.world.now >= end {
@@ -184,6 +187,13 @@ impl LivenessDrill<'_> {
         self.world
             .log_and_count_fault(self.leader, "stops applying entries", "apply stalls");
         self.world.nodes[self.leader].stalled_until = self.world.now + FAULT_LENGTH;
+        self.world
+            .note_trouble(self.leader, self.world.now + FAULT_LENGTH);
+        self.await_state(
+            "a leader that applies nothing must step aside",
+            FAULT_LENGTH,
+            |it| it.refuses_clients(it.leader),
+        )?;
         self.run_for(FAULT_LENGTH)
     }
 
@@ -250,7 +260,7 @@ impl LivenessDrill<'_> {
 // The clients and the checks.
 impl LivenessDrill<'_> {
     /// Waits until there is a leader, and all members have applied all committed entries.
-    fn await_healthy_cluster(&mut self) -> Verdict {
+    pub(super) fn await_healthy_cluster(&mut self) -> Verdict {
         self.await_state(
             "a lagging member must catch up under load",
             RECOVERY_MAX,
@@ -344,7 +354,7 @@ impl LivenessDrill<'_> {
         Err(Violation { property, details })
     }
 
-    fn hang_disk(&mut self, member: NodeIndex, length: Duration) {
+    pub(super) fn hang_disk(&mut self, member: NodeIndex, length: Duration) {
         self.world
             .log_and_count_fault(member, "has a disk that hangs", "disk jobs hung");
         self.world.nodes[member].disk_hung_until = self.world.now + length;

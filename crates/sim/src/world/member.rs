@@ -485,7 +485,11 @@ impl Simulation {
         if node.slow_until > self.now {
             delay *= SLOWDOWN_FACTOR;
         }
-        delay += node.disk_hung_until.since(self.now);
+        delay += match jobs.waiting.front() {
+            Some(DiskJob::State(_)) => node.disk_hung_until.max(node.data_disk_hung_until),
+            _ => node.disk_hung_until,
+        }
+        .since(self.now);
         if self.hanging_job == Some(self.jobs) {
             node.hang = Some(HANG);
         }

@@ -30,6 +30,7 @@ mod member;
 mod network;
 mod node;
 mod operator;
+mod pairs;
 mod process;
 mod quota;
 mod recovery;

@@ -36,6 +36,8 @@ pub(super) struct SimNode {
     pub(super) stalled_until: Moment,
     /// No disk job starts before this time.
     pub(super) disk_hung_until: Moment,
+    /// No job on the segments or the manifest starts before this time, while the WAL has a disk of its own.
+    pub(super) data_disk_hung_until: Moment,
     /// When a fault last held up the member or its messages.
     pub(super) troubled_until: Moment,
     /// Whether the disk has ever been nearly full, so that the WAL may have dropped files that a follower needs.
@@ -67,6 +69,7 @@ impl SimNode {
             saturated_until: Moment::default(),
             stalled_until: Moment::default(),
             disk_hung_until: Moment::default(),
+            data_disk_hung_until: Moment::default(),
             troubled_until: Moment::default(),
             was_low_on_space: false,
             limit: None,

@@ -192,7 +192,7 @@ impl RunConfig {
             intensity: Some(FaultIntensity::Quiet),
             ..options.clone()
         };
-        Self {
+        let mut config = Self {
             drill: options.drill.or(Some(FaultDrill::Liveness)),
             members: config.members.max(3),
             has_operator: false,
@@ -208,7 +208,16 @@ impl RunConfig {
             transfer_time_per_byte: Duration::from_micros(1),
             think_micros: (50_000, 400_000),
             ..Self::with_random_faults(random, &quiet)
+        };
+        if options.drill == Some(FaultDrill::Pairs) {
+            config.members = options
+                .members
+                .unwrap_or(*random.pick(&[1, 2, 3, 3, 3, 4, 5]));
+            (config.checks_reconfig_strictly, config.promotes_learners) = (false, false);
+            // A few writes then fill the backlog of a hung data disk.
+            config.state.segment_bytes = 200;
         }
+        config
     }
 
     fn for_replicas_drill(random: &mut SimRng, options: &RunOptions) -> Self {

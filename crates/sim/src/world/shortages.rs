@@ -21,7 +21,7 @@ use crate::history::{ClientRequest, KeySpan, RequestOutcome};
 /// On average, a member runs short once in this many ticks.
 const SHORTAGE_ONE_IN: u64 = 500;
 const MARGINS: [u64; 3] = [0, 5_000, AMPLE];
-const AMPLE: u64 = 1 << 40;
+pub(super) const AMPLE: u64 = 1 << 40;
 /// More than an empty store takes.
 const SMALL_STORE_BYTES: u64 = 40_000;
 const SECOND: Duration = Duration::from_secs(1);
@@ -71,6 +71,7 @@ impl Simulation {
                 let shortage = Shortage {
                     is_acute: true,
                     spare_bytes,
+                    last_resort_bytes: spare_bytes,
                 };
                 process.input(CoreInput::Shortage(resource, Some(shortage)));
             }
@@ -98,7 +99,7 @@ impl Simulation {
         condition.holds_writes(Resource::Disk) || condition.holds_writes(Resource::Memory)
     }
 
-    fn make_short(&mut self, node_index: NodeIndex, spare_bytes: u64, length: Duration) {
+    pub(super) fn make_short(&mut self, node_index: NodeIndex, spare_bytes: u64, length: Duration) {
         self.log_and_count_fault(node_index, "runs short", "members short of a resource");
         self.nodes[node_index].limit = Some(ResourceLimit {
             resource: *self.shortage_rng.pick(&[Resource::Disk, Resource::Memory]),
@@ -274,7 +275,7 @@ impl LivenessDrill<'_> {
         }
     }
 
-    fn draw(&mut self, low: usize, high: usize) -> usize {
+    pub(super) fn draw(&mut self, low: usize, high: usize) -> usize {
         self.world.shortage_rng.between(low as u64, high as u64) as usize
     }
 }
@@ -323,14 +324,18 @@ impl LivenessDrill<'_> {
         Ok(())
     }
 
-    fn put(&mut self, member: NodeIndex) -> Result<bool, Violation> {
+    pub(super) fn put(&mut self, member: NodeIndex) -> Result<bool, Violation> {
         let world = &mut *self.world;
         let put = world.clients[self.holder].probe_put_request(&mut world.traffic_rng);
         self.call(member, put)
     }
 
     /// Returns whether the request succeeds in time. It comes from the lease holder, which has nothing else to do.
-    fn call(&mut self, member: NodeIndex, request: ClientRequest) -> Result<bool, Violation> {
+    pub(super) fn call(
+        &mut self,
+        member: NodeIndex,
+        request: ClientRequest,
+    ) -> Result<bool, Violation> {
         let operation = self.send(self.holder, member, request);
         for _ in 0..15 {
             self.run_for(SECOND / 10)?;

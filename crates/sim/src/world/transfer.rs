@@ -30,7 +30,7 @@ use kvorum_storage::vfs::{FILE_MODE, OpenMode, Vfs as _, VfsFile as _};
 
 use super::node::NodeIndex;
 use super::process::MemberProcess;
-use super::{FaultIntensity, STATE_DIRECTORY, SimEvent, Simulation};
+use super::{FaultDrill, FaultIntensity, STATE_DIRECTORY, SimEvent, Simulation};
 use crate::disk::{Disk, DiskFault};
 
 /// Pairs measured, or bytes encoded, per step of exporting a snapshot.
@@ -267,6 +267,13 @@ impl Simulation {
             return false;
         };
         if process.view.cluster.membership.is_removed(sender) {
+            return false;
+        }
+        // The drills with deadlines give a snapshot the room that it needs.
+        if let Some((resource, 0)) = process.upkeep.shortage
+            && !self.config.drill.is_some_and(FaultDrill::has_deadlines)
+        {
+            process.input(CoreInput::NoRoomForSnapshot(resource));
             return false;
         }
         if process.note_sender(sender) {

@@ -77,7 +77,8 @@ impl<V: Vfs> WalExecutor<V> {
                 // An earlier attempt may have lacked only a descriptor for the directory.
                 if self.current.0 != *next {
                     self.truncate_full_file(*full, *used)?;
-                    self.start_next_file(*next, head, *spare, *prepared)?;
+                    let bytes = new_file_allocation(job, self.segment_bytes);
+                    self.start_next_file(*next, head, (*spare, *prepared), bytes)?;
                 }
                 let synced = self.vfs.sync_directory(&self.directory);
                 synced.map_err(|it| self.current_file_error("renaming the next WAL file", it))
@@ -137,8 +138,8 @@ impl<V: Vfs> WalExecutor<V> {
         &mut self,
         next: WalFileName,
         head: &[u8],
-        spare: WalTempName,
-        prepared: bool,
+        (spare, prepared): (WalTempName, bool),
+        allocation_bytes: u64,
     ) -> Result<(), WalError> {
         let temp_path = self.directory.join(spare.name());
         let final_path = self.directory.join(next.to_string());
@@ -153,7 +154,7 @@ impl<V: Vfs> WalExecutor<V> {
                 .open(&temp_path, OpenMode::ReadWrite)
                 .map_err(WalError::during(&temp_path, "opening the next WAL file"))?
         } else {
-            create_preallocated_file(&self.vfs, &temp_path, self.segment_bytes)?
+            create_preallocated_file(&self.vfs, &temp_path, allocation_bytes)?
         };
         super::lock_file(&mut file, &temp_path, "locking the next WAL file")?;
         file.write_through(0, head).map_err(WalError::during(
@@ -216,8 +217,10 @@ impl<V: Vfs> BackgroundExecutor<V> {
                 segment,
                 offset,
                 length,
-            } => self.zero_fill(*segment, *offset, *length),
-            WalDiskOp::PrepareNextFile { spare, zeros } => self.prepare_next_file(*spare, *zeros),
+            } => self.zero_fill(*segment, *offset, *length, job.is_disk_space_low),
+            WalDiskOp::PrepareNextFile { spare, zeros } => {
+                self.prepare_next_file(*spare, *zeros, new_file_allocation(job, self.segment_bytes))
+            }
             WalDiskOp::Remove { segment } => self.remove_file(*segment),
             WalDiskOp::Write { .. } | WalDiskOp::Rotate { .. } => {
                 panic!("background WAL executor received a foreground job")
@@ -230,6 +233,7 @@ impl<V: Vfs> BackgroundExecutor<V> {
         segment: WalFileName,
         offset: u64,
         length: u64,
+        is_disk_space_low: bool,
     ) -> Result<(), WalError> {
         let path = self.directory.join(segment.to_string());
         let failed = WalError::during(&path, "filling a WAL file with zeros");
@@ -247,7 +251,9 @@ impl<V: Vfs> BackgroundExecutor<V> {
         let end = offset + length;
         let is_first_use = preallocation_bytes(offset, self.segment_bytes) < self.segment_bytes;
         // A new WAL has only a small allocation. It gets the rest when the zeros cross the threshold.
-        if is_first_use && preallocation_bytes(end, self.segment_bytes) == self.segment_bytes {
+        let is_due =
+            is_first_use && preallocation_bytes(end, self.segment_bytes) == self.segment_bytes;
+        if is_due && !is_disk_space_low {
             preallocate_if_possible(file, self.segment_bytes).map_err(failed)?;
         }
         // Written entries are not read before the next start, so the zeros can reuse their pages.
@@ -257,9 +263,14 @@ impl<V: Vfs> BackgroundExecutor<V> {
             .map_err(failed)
     }
 
-    fn prepare_next_file(&mut self, spare: WalTempName, zeros: u64) -> Result<(), WalError> {
+    fn prepare_next_file(
+        &mut self,
+        spare: WalTempName,
+        zeros: u64,
+        allocation_bytes: u64,
+    ) -> Result<(), WalError> {
         let path = self.directory.join(spare.name());
-        let mut file = match create_preallocated_file(&self.vfs, &path, self.segment_bytes) {
+        let mut file = match create_preallocated_file(&self.vfs, &path, allocation_bytes) {
             Err(WalError::DiskFull { .. }) => return Ok(()),
             Err(error) if error.lacks_descriptors() => return Ok(()),
             created => created?,
@@ -281,6 +292,14 @@ impl<V: Vfs> BackgroundExecutor<V> {
         removed
             .and_then(|()| self.vfs.sync_directory(&self.directory))
             .map_err(WalError::during(&path, "removing an old WAL file"))
+    }
+}
+
+/// On a nearly full disk, a whole file would take the space that the member needs for checkpoints and snapshots.
+fn new_file_allocation(job: &WalJob, segment_bytes: u64) -> u64 {
+    match job.is_disk_space_low {
+        true => preallocation_bytes(0, segment_bytes),
+        false => segment_bytes,
     }
 }
 

@@ -23,6 +23,8 @@ pub struct WalJob {
     pub id: JobId,
     /// The operation to perform.
     pub work: WalDiskOp,
+    /// Whether the disk is nearly full, so that a WAL file must not take its whole size in advance.
+    pub is_disk_space_low: bool,
 }
 
 /// Up to this size, a write's duration is dominated by disk latency.

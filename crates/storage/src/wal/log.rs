@@ -734,7 +734,11 @@ impl WriteAheadLog {
     fn emit_job(&mut self, work: WalDiskOp) -> JobId {
         let id = JobId(self.next_job);
         self.next_job += 1;
-        self.outputs.push_back(WalOutput::Job(WalJob { id, work }));
+        self.outputs.push_back(WalOutput::Job(WalJob {
+            id,
+            work,
+            is_disk_space_low: self.is_disk_space_low,
+        }));
         id
     }
 }

@@ -101,6 +101,12 @@ fn snapshot_is_rejected_until_disk_space_is_freed() {
     cluster.put("meanwhile", "v");
     assert_eq!(cluster.etcdctl_ok_on(0, &["alarm", "list"]), "");
     assert!(cluster.is_running(member));
+    assert!(cluster.wait_for_log_line(member, "MB more are needed)", TIMEOUT));
+    // That is the state in which it answers no heartbeats, so that the leader pauses.
+    cluster.poll_until("the member to leave the log", || {
+        let page = http::get(cluster.client_port(member), "/metrics").ok()?;
+        page.body.contains(r#"space="left-log""#).then_some(())
+    });
     disk.remove_ballast();
     // The leader retries sending the snapshot automatically.
     cluster.wait_ready(member);

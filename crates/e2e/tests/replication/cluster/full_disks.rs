@@ -1,11 +1,13 @@
 //! Members whose disk fills up. The simulator's `shortages` drill checks the deadlines.
 
+use std::process::Command;
 use std::time::Duration;
 
 use kvorum_e2e::cluster::TestCluster;
-use kvorum_e2e::grpc::{RawGrpcConnection, block_on};
+use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
+use kvorum_e2e::peers::record_skip;
 use kvorum_e2e::small_disk::SmallDisk;
 
 /// A quarter is kept free, and an eighth is the reserve.
@@ -202,10 +204,96 @@ fn full_learner_stops_nobody() {
     };
     cluster.launch(learner);
     cluster.wait_ready(learner);
+    let promotion = ["member", "promote", &cluster.member_id_hex(learner)];
     fill(&disk);
     wait_for_log(&cluster, learner, ASIDE);
     cluster.etcdctl_ok_on(0, &["put", "k", "v"]);
     assert_eq!(alarms(&cluster, 0), "");
+    // As a voter, it would be needed for every write.
+    cluster.poll_until("the leader to know", || {
+        let report = cluster.kvorum_etcdctl_on(0, &["doctor"]).stdout;
+        report
+            .contains("[full-disk]")
+            .then(|| assert!(!report.contains("promote"), "{report}"))
+    });
+    let refusal = cluster.etcdctl_on(0, &promotion);
+    assert!(
+        refusal.stderr.contains("in sync with leader"),
+        "{refusal:?}"
+    );
     disk.remove_ballast();
     wait_for_log(&cluster, learner, BACK);
+}
+
+/// Guards against a member that has left the log, and then takes not even a small snapshot.
+#[test]
+fn member_with_a_low_disk_stands_in_for_one_that_stops() {
+    let Some((mut cluster, disks)) = start(&[Kvorum; 3], 1) else {
+        return;
+    };
+    cluster.move_leader_to(1);
+    disks[0].add_ballast(disks[0].free_bytes() - (4 << 20));
+    wait_for_log(&cluster, 0, ASIDE);
+    for _ in 0..10 {
+        put_megabytes(&cluster, 1, "k", 4).expect("two members have room");
+        compact(&cluster, 1);
+    }
+    cluster.terminate(2);
+    cluster.poll_until("a linearizable read", || {
+        let read = cluster.etcdctl_on(1, &["get", "first", "--command-timeout=2s"]);
+        (read.code == Some(0)).then_some(())
+    });
+    assert!(disks[0].free_bytes() > 8 << 20);
+}
+
+/// Guards against a reserve that takes the quota, and against a refused reserve that counts as a full disk.
+#[test]
+fn quota_that_the_free_space_does_not_show_counts_as_a_small_disk() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum], &[]) else {
+        return;
+    };
+    let Some(disk) = SmallDisk::mount_for_member(&mut cluster, 0, DISK_BYTES, "full_disks") else {
+        return;
+    };
+    let knows_btrfs =
+        std::fs::read_to_string("/proc/filesystems").is_ok_and(|it| it.contains("btrfs"));
+    if !knows_btrfs || Command::new("btrfs").arg("version").output().is_err() {
+        return record_skip(
+            "btrfs",
+            "a hidden quota needs btrfs in the kernel, and btrfs-progs",
+        );
+    }
+    let (image, data) = (cluster.folder().join("btrfs"), cluster.data_directory(0));
+    let (image, data) = (image.display(), data.display());
+    disk.change_mounts(&format!(
+        "truncate -s 8G {image}; mkfs.btrfs -qK {image}; mount -o loop {image} {data}; chmod 700 {data}; \
+         btrfs quota enable {data}; btrfs qgroup limit 200M {data}"
+    ));
+    cluster.launch_all();
+    let refusal = put_megabytes(&cluster, 0, "/", 200).expect_err("the quota is smaller");
+    assert!(format!("{refusal:?}").contains(NO_SPACE), "{refusal:?}");
+    cluster.etcdctl_ok(&["del", "--prefix", "/"]);
+    compact(&cluster, 0);
+    wait_for_put(&cluster, 0, None);
+}
+
+fn put_megabytes(
+    cluster: &TestCluster,
+    member: usize,
+    key: &str,
+    count: usize,
+) -> Result<(), RawGrpcError> {
+    block_on(async {
+        let open = RawGrpcConnection::open(cluster.client_port(member)).await;
+        let connection = open.expect("the server accepts connections");
+        for _ in 0..count {
+            connection.put_value_of_size(key, 1 << 20).await?;
+        }
+        Ok(())
+    })
+}
+
+fn compact(cluster: &TestCluster, member: usize) {
+    let revision = cluster.endpoint_status(member).expect("a status").revision;
+    cluster.etcdctl_ok_on(member, &["compaction", "--physical", &revision.to_string()]);
 }

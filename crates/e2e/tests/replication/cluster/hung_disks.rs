@@ -11,6 +11,7 @@ use kvorum_e2e::http;
 use kvorum_e2e::hung_disk::HungDisk;
 use kvorum_e2e::machine_time::StallTolerantStopwatch;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
+use kvorum_e2e::small_disk::SmallDisk;
 use kvorum_proto::etcdserverpb::{
     LeaseKeepAliveRequest, RangeRequest, RangeResponse, WatchResponse,
 };
@@ -260,6 +261,70 @@ fn single_member_keeps_leases_while_its_disk_hangs() {
             operator.is_finished().then_some(())
         });
     });
+}
+
+/// A member writes its commit index a tick or two after a request. The long tick lets the disk hang before that.
+#[test]
+fn single_member_renews_leases_while_a_write_of_its_own_hangs() {
+    let flags = ["--heartbeat-interval=1000", "--election-timeout=5000"];
+    let Some(cluster) = TestCluster::start(&[Kvorum], &flags) else {
+        return;
+    };
+    let lease = grant_lease(&cluster, "300");
+    let Some(_disk) = HungDisk::of_process(cluster.pid(0)) else {
+        return;
+    };
+    let hung = StallTolerantStopwatch::start();
+    cluster.poll_until("three ticks", || {
+        cluster.etcdctl_ok(&["lease", "keep-alive", "--once", &lease]);
+        (hung.elapsed() > Duration::from_secs(3)).then_some(())
+    });
+}
+
+/// A process cannot be killed while it waits for a frozen file system, so a failed test must thaw it too.
+struct Frozen<'a>(&'a SmallDisk, String);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        self.0
+            .change_mounts(&format!("fsfreeze --unfreeze {}", self.1));
+    }
+}
+
+#[test]
+fn leader_with_hung_data_disk_steps_aside() {
+    let Some(mut cluster) = TestCluster::new_unstarted(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    let Some(disk) = SmallDisk::mount_for_member(&mut cluster, 0, 1 << 30, "hung_disks") else {
+        return;
+    };
+    let wal = cluster.folder().join("wal").display().to_string();
+    cluster.add_flags(0, &["--wal-dir", &wal]);
+    cluster.launch_all();
+    cluster.move_leader_to(0);
+    let data = cluster.data_directory(0).display().to_string();
+    disk.change_mounts(&format!("fsfreeze --freeze {data}"));
+    let frozen = Frozen(&disk, data);
+    block_on(async {
+        let open = RawGrpcConnection::open(cluster.client_port(1)).await;
+        let connection = open.expect("the server accepts connections");
+        // These are more segments than may wait for the disk. The handover may fail a put.
+        for _ in 0..60 {
+            let _ = connection.put_value_of_size("k", 1 << 20).await;
+        }
+    });
+    assert!(cluster.wait_for_log_line(0, "sending gRPC clients to the other members", LOG_LIMIT));
+    let report = cluster.kvorum_etcdctl_on(1, &["doctor"]).stdout;
+    assert!(report.contains("[stalled-disk]"), "{report}");
+
+    // Its WAL works, so the quorum can still count on it.
+    let leader = cluster.wait_for_leader_among(&[1, 2]);
+    cluster.kill(3 - leader);
+    cluster.etcdctl_ok_on(leader, &["put", "k", "v"]);
+    drop(frozen);
+    assert!(cluster.wait_for_log_line(0, "accepting gRPC clients", LOG_LIMIT));
+    assert_eq!(cluster.etcdctl_ok_on(0, &["get", "k"]), "k\nv\n");
 }
 
 #[test]

@@ -223,6 +223,7 @@ fn partial_status(probe: &Probe) -> MemberStatusReport {
     let mut causes = probe.metrics.series("kvorum_stepped_aside", ["cause"]);
     let cause = causes.find(|(_, value)| *value > 0.0);
     let mut live = MemberStatusReport {
+        reported_condition: probe.metrics.condition(),
         // The metrics say that there is a leader, but not which.
         leader: (gauge("etcd_server_has_leader") > 0.0).then(HexMemberId::default),
         revision: gauge("etcd_debugging_mvcc_current_revision") as i64,

@@ -42,6 +42,8 @@ pub struct SnapshotStreamDecoder<V: Vfs> {
     file: Option<V::File>,
     /// Bytes written to the current segment file.
     offset: u64,
+    /// The bytes written to all segments so far.
+    stored_bytes: u64,
     /// Received bytes buffered for the next write to the segment file.
     unwritten: BytesMut,
     manifest: BytesMut,
@@ -71,6 +73,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
             segments: Vec::new(),
             file: None,
             offset: 0,
+            stored_bytes: 0,
             unwritten: BytesMut::new(),
             manifest: BytesMut::new(),
         };
@@ -229,7 +232,11 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         let id = self.current_segment_id()?;
         let directory = self.executor.directory();
         // The stream does not announce its size, so the free space is checked before each write.
-        disk_space::check_space_for_snapshot(directory.disk_space()?, length as u64)?;
+        disk_space::check_space_for_snapshot(
+            directory.disk_space()?,
+            self.stored_bytes,
+            length as u64,
+        )?;
         let mut file = match self.file.take() {
             Some(file) => file,
             None => directory
@@ -240,6 +247,7 @@ impl<V: Vfs> SnapshotStreamDecoder<V> {
         let written = directory.write_segment_chunk_uncached(id, &mut file, self.offset, &bytes);
         written.map_err(SnapshotStreamError::Write)?;
         self.offset += bytes.len() as u64;
+        self.stored_bytes += bytes.len() as u64;
         self.file = Some(file);
         Ok(())
     }

@@ -276,12 +276,16 @@ impl Consensus {
         let is_append = message.msg_type == MessageType::MsgAppend;
         let is_heartbeat_response = message.msg_type == MessageType::MsgHeartbeatResponse;
         if is_heartbeat_response && self.is_leader() {
-            self.retention.on_heartbeat_response(self.now, from.0);
+            self.retention
+                .on_heartbeat_response(self.now, from.0, message.reject);
             self.preference.on_heartbeat_response(from);
-            // A follower sets this flag while its disk is slow; see `mark_response`.
+            // A follower sets this flag while its disk is slow; see `mark_message`.
             if message.reject {
                 self.on_slow_disk_of(from.0);
             }
+        }
+        if message.msg_type == MessageType::MsgHeartbeat && message.term >= self.node.raft.term {
+            self.disk.on_heartbeat(message.reject);
         }
         if link_probe::is_response(&message) {
             self.on_link_probe_answered(from);

@@ -170,6 +170,7 @@ impl Consensus {
             if !self.thin_out_probe(&mut message) {
                 continue;
             }
+            self.mark_message(&mut message);
             let is_snapshot = message.msg_type == MessageType::MsgSnapshot;
             let message = convert::message_to_wire(message);
             if is_snapshot {
@@ -272,7 +273,7 @@ impl Consensus {
         // A leader that has just stepped down may have left one here. It would go out without its data.
         messages.retain(|it| it.msg_type != MessageType::MsgSnapshot);
         restore_read_contexts(&mut messages);
-        messages.iter_mut().for_each(|it| self.mark_response(it));
+        messages.iter_mut().for_each(|it| self.mark_message(it));
         self.withhold_responses_if_short(&mut messages);
         let progress = progress || !messages.is_empty();
         let (gated, sendable): (Vec<_>, Vec<_>) =
@@ -290,14 +291,16 @@ impl Consensus {
         progress
     }
 
-    /// Tells the leader more about this member, in fields that etcd ignores.
-    fn mark_response(&self, message: &mut eraftpb::Message) {
+    /// Tells the recipient more about this member, in fields that etcd ignores.
+    fn mark_message(&self, message: &mut eraftpb::Message) {
         match message.msg_type {
             MessageType::MsgAppendResponse if self.is_replica() => {
                 message.context = REPLICA_MARK.into();
             }
-            // For `link_health`. An etcd member needs no such flag, because it falls silent with its disk.
-            MessageType::MsgHeartbeatResponse => message.reject = self.disk.delays_entries(),
+            // See `disk_health` and `link_health`. An etcd member needs no such flag, because it falls silent with its disk.
+            MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
+                message.reject = self.disk.is_delayed();
+            }
             _ => {}
         }
     }

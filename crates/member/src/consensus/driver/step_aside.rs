@@ -47,6 +47,7 @@ impl Consensus {
         status.persisted = self
             .saved_through()
             .map_or(status.persisted, |it| it.min(status.persisted));
+        self.disk.track_apply(self.is_apply_blocked);
         match self
             .disk
             .tick(self.now, &status, !self.pending_appends.is_empty())
@@ -55,9 +56,9 @@ impl Consensus {
             // A learner must cost the voters nothing, so it waits for their next write.
             Some(DiskAction::AppendWitness) if !self.node.raft.promotable() => {}
             Some(DiskAction::AppendWitness) => self.propose_witness(),
-            Some(DiskAction::HandOver) => {
+            Some(DiskAction::HandOver(reason)) => {
                 let cause = "disk is hung or much slower than those of its peers";
-                warn_of_handover(self.hand_over(Reason::MustLeave), cause);
+                warn_of_handover(self.hand_over(reason), cause);
             }
             None => {}
         }
@@ -160,11 +161,14 @@ impl Consensus {
         if append.commit > append.index {
             self.shortage.on_commit_without_this_member();
         }
-        if self.disk.condition() == Disk::Bypassed {
+        if self.disk.wal_condition() == Disk::Bypassed {
             // The entries would pile up in memory for as long as the disk hangs.
             return false;
         }
         let own_last = self.node.raft.raft_log.last_index();
+        if append.index <= own_last && !append.entries.is_empty() {
+            self.shortage.on_log_continued();
+        }
         // Raft stores nothing after a gap, and nothing twice.
         let is_new = |it: &&Entry| append.index <= own_last && it.index > own_last;
         let new_entries = append.entries.iter().filter(is_new);
@@ -175,14 +179,14 @@ impl Consensus {
     }
 
     pub(super) fn withhold_responses_if_short(&self, messages: &mut Vec<Message>) {
+        if self.shortage.is_silent() {
+            messages.retain(|it| it.msg_type != MessageType::MsgHeartbeatResponse);
+        }
         let Some(limit) = self.shortage.acknowledges_through() else {
             return;
         };
         // Acknowledging a committed entry cannot help a quorum to form, so it does not spoil the trial.
         let limit = limit.max(self.node.raft.raft_log.committed);
-        if self.shortage.is_silent() {
-            messages.retain(|it| it.msg_type != MessageType::MsgHeartbeatResponse);
-        }
         for message in messages {
             // An acknowledgement of less than it has is safe, and keeps the entries coming.
             if message.msg_type == MessageType::MsgAppendResponse && !message.reject {
@@ -251,7 +255,8 @@ fn entry_cost(entry: &Entry, resource: Resource) -> u64 {
     let payload = request.and_then(|it| it.payload);
     let added = payload.map_or(0, |it| quota::request_cost(&it));
     match resource {
-        Resource::Disk => added.max(entry.data.len() as u64),
+        // It is written to the WAL, and then to a segment.
+        Resource::Disk => entry.data.len() as u64 + added,
         Resource::Memory => added,
     }
 }

@@ -5,6 +5,14 @@ use super::*;
 const LOCAL: MemberId = MemberId(1);
 const PEERS: [MemberId; 2] = [MemberId(2), MemberId(3)];
 
+fn shortage(spare_bytes: u64, last_resort_bytes: u64) -> Shortage {
+    Shortage {
+        is_acute: true,
+        spare_bytes,
+        last_resort_bytes,
+    }
+}
+
 /// One of three voters, with ten entries that are committed and applied.
 struct Follower {
     rule: ShortageRule,
@@ -15,11 +23,7 @@ struct Follower {
 impl Follower {
     fn short_of(resource: Resource, spare_bytes: u64) -> Self {
         let mut rule = ShortageRule::new(10);
-        let shortage = Shortage {
-            is_acute: true,
-            spare_bytes,
-        };
-        rule.on_measured(resource, Some(shortage));
+        rule.on_measured(resource, Some(shortage(spare_bytes, spare_bytes)));
         (rule.footprint.disk_bytes, rule.footprint.memory_bytes) = (400, 400);
         let log = LogFacts {
             has_leader: true,
@@ -156,4 +160,57 @@ fn hold_ends_unless_a_trial_renews_it() {
     assert_eq!(member.notice().stance, Stance::Needed);
     member.tick(GRACE_TICKS + TRIAL_ELECTIONS * 10);
     assert_eq!(member.notice().stance, Stance::Undecided);
+}
+
+/// Guards against a member that leaves the log although compactions free as much as the writes take.
+#[test]
+fn member_follows_for_as_long_as_its_disk_is_measured_to_have_room() {
+    let mut member = Follower::aside_for(Resource::Disk, 100);
+    for index in 12..50 {
+        assert!(member.rule.takes_append(index, true, |_| 60));
+        member
+            .rule
+            .on_measured(Resource::Disk, Some(shortage(100, 100)));
+    }
+    assert!(!member.rule.takes_append(50, true, |_| 200));
+    for (spare_bytes, expected) in [(199, Supply::LeftLog), (200, Supply::Aside)] {
+        member
+            .rule
+            .on_measured(Resource::Disk, Some(shortage(spare_bytes, 200)));
+        assert_eq!(member.rule.supply(Resource::Disk, LOCAL), expected);
+    }
+}
+
+#[test]
+fn outage_spends_the_last_resort_on_a_snapshot_first_and_then_on_the_log() {
+    let mut member = Follower::aside_for(Resource::Disk, 0);
+    member
+        .rule
+        .on_measured(Resource::Disk, Some(shortage(0, 500)));
+    assert!(!member.rule.takes_append(12, true, |_| 9));
+    (member.log.committed, member.log.has_leader) = (12, false);
+    member.tick(OUTAGE_ELECTIONS * 10 + 1);
+    assert_eq!(member.notice().snapshot_bytes_max, 500);
+    assert!(!member.rule.takes_append(12, true, |_| 9));
+    member.tick(OUTAGE_ELECTIONS * 10);
+    assert!(member.rule.takes_append(12, true, |_| 9));
+    assert!(!member.rule.takes_append(13, true, |_| 500));
+}
+
+#[test]
+fn member_is_silent_for_longer_after_each_refused_snapshot() {
+    let mut member = Follower::short_of(Resource::Disk, 0);
+    member.rule.on_measured(Resource::Disk, None);
+    let pauses = [(); 4].map(|()| {
+        let start = member.now;
+        member.rule.on_snapshot_refused(start, Resource::Disk);
+        while member.rule.is_silent() {
+            member.tick(1);
+        }
+        member.now - start
+    });
+    assert_eq!(pauses, [50, 100, 150, 150]);
+    assert_eq!(member.rule.supply(Resource::Disk, LOCAL), Supply::LeftLog);
+    member.rule.on_snapshot();
+    assert!(member.rule.is_idle());
 }

@@ -13,6 +13,7 @@ impl CoreThread {
         let writer = choose_wal_writer(WalWrite {
             is_small: job.is_small_write(),
             has_peers: !self.has_no_peers,
+            is_awaited: self.waiters.len() > 0,
             commands_in_iteration: self.commands_in_iteration,
             wrote_inline: self.wrote_inline,
         });

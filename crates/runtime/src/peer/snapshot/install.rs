@@ -9,6 +9,7 @@ use std::time::Instant;
 use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
 use kvorum_member::checkpoint::{self, StateJobExecutor};
+use kvorum_member::condition::Resource;
 use kvorum_member::{core, official};
 use kvorum_proto::ids::LogIndex;
 use kvorum_proto::progress::Progress;
@@ -133,7 +134,7 @@ impl SnapshotInstaller {
         if error.is_out_of_space() {
             // A full disk leaves the current checkpoint intact, so the member goes on, and the sender tries again
             // later.
-            return SnapshotRejection::NoSpace(text);
+            return SnapshotRejection::NoSpace(Resource::Disk, text);
         }
         if error.is_fatal_disk_error() {
             // Stop the member, because the disk's contents are unknown after such an error.

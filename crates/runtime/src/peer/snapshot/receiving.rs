@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use kvorum_member::condition::Trouble;
+use kvorum_member::condition::{Resource, Supply};
 use kvorum_member::consensus::StoreFootprint;
+use kvorum_member::core::CoreInput;
 use kvorum_member::disk_space;
 use kvorum_proto::ids::MemberId;
 use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb;
 use kvorum_storage::checkpoint::RECEIVING_NAME;
-use kvorum_storage::vfs::{OsVfs, Vfs as _};
+use kvorum_storage::vfs::{OsVfs, Vfs as _, is_disk_full};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::task::block_in_place;
@@ -82,7 +83,12 @@ pub(in crate::peer) async fn handle_snapshot_request(
                 .unwrap_or_else(|error| Err(error.to_string().into()))
         }
     };
-    let is_installed = outcome.map_err(|rejection| {
+    let is_installed = outcome.map_err(|mut rejection| {
+        if let SnapshotRejection::NoSpace(resource, text) = &mut rejection
+            && let missing_bytes @ 1.. = report_lack_of_room(links, request, *resource)
+        {
+            *text = format!("{text} (about {} MB more are needed)", missing_bytes.div_ceil(1_000_000));
+        }
         let (status, error) = rejection.http_status_and_message();
         warn!("remote-snapshot-sender-id" = %from, error, "failed to save incoming database snapshot");
         not_saved(status, error)
@@ -93,22 +99,48 @@ pub(in crate::peer) async fn handle_snapshot_request(
     Ok(local.acknowledgement())
 }
 
+/// The size of the snapshot's state. etcd does not say.
+fn announced_footprint(request: &HttpRequest) -> Option<StoreFootprint> {
+    let announced = |name| request.header(name)?.parse().ok();
+    Some(StoreFootprint {
+        disk_bytes: announced(DISK_HEADER)?,
+        memory_bytes: announced(MEMORY_HEADER)?,
+    })
+}
+
 /// The others may have gone on without this member, until their store has outgrown its memory.
 fn check_memory(links: &PeerLinks, request: &HttpRequest) -> Result<(), SnapshotRejection> {
     let local = links.local_context();
-    let announced = |name| request.header(name).and_then(|it| it.parse().ok());
-    let fits = match announced(MEMORY_HEADER).zip(announced(DISK_HEADER)) {
-        Some((memory_bytes, disk_bytes)) => local.memory.has_room_for(StoreFootprint {
-            disk_bytes,
-            memory_bytes,
-        }),
-        // etcd and older releases do not say.
-        None => local.published.condition().aside() != Some(Trouble::FullMemory),
+    let fits = match announced_footprint(request) {
+        Some(store) => local.memory.missing_bytes_for(store) == 0,
+        None => local.published.condition().memory < Supply::Aside || !local.memory.is_tight(),
     };
     fits.then_some(()).ok_or_else(|| {
         let text = "not enough memory for the snapshot; raise this member's memory limit, or delete keys and compact";
-        SnapshotRejection::NoSpace(text.to_owned())
+        SnapshotRejection::NoSpace(Resource::Memory, text.to_owned())
     })
+}
+
+/// Tells consensus, which keeps the leader from trying again at once. Returns about how many bytes are missing, or 0 if
+/// that is unknown.
+fn report_lack_of_room(links: &PeerLinks, request: &HttpRequest, resource: Resource) -> u64 {
+    let (local, store) = (links.local_context(), announced_footprint(request));
+    let (installer, metrics) = (&local.snapshot_installer, local.published.metrics());
+    let missing_bytes = store.map_or(0, |store| match resource {
+        Resource::Memory => local.memory.missing_bytes_for(store),
+        Resource::Disk => (installer.vfs.disk_space(&installer.directory)).map_or(0, |disk| {
+            let kept_bytes = disk_space::kept_beside_snapshot(disk, store.disk_bytes);
+            // The reserve is released as the snapshot arrives.
+            let free_bytes = disk.free_bytes + metrics.disk_reserve.value() as u64;
+            (store.disk_bytes.saturating_add(kept_bytes)).saturating_sub(free_bytes)
+        }),
+    });
+    metrics.snapshot_missing.set(missing_bytes as f64);
+    metrics
+        .disk_refusals
+        .add((resource == Resource::Disk).into());
+    local.send_core_input(CoreInput::NoRoomForSnapshot(resource));
+    missing_bytes
 }
 
 /// Counts an incoming snapshot as in flight, and records its outcome in the metrics on drop, so that canceled
@@ -290,18 +322,22 @@ async fn write_body_to_file(
     mut body: HttpBody,
 ) -> Result<(), SnapshotRejection> {
     let (vfs, metrics) = (&installer.vfs, installer.published.metrics());
-    let text = |error: io::Error| error.to_string();
+    let text = |error: io::Error| match is_disk_full(&error) {
+        true => SnapshotRejection::NoSpace(Resource::Disk, error.to_string()),
+        false => SnapshotRejection::Other(error.to_string()),
+    };
     let directory = path.parent().unwrap_or(path);
     // The peer links share this thread, and must not wait for the disk.
     let mut file = block_in_place(|| vfs.create_file(path)).map_err(text)?;
     block_in_place(|| file.write_all(&first)).map_err(text)?;
-    let mut progress = Progress::bytes("Receiving a snapshot", 0);
+    let (mut progress, mut stored_bytes) = (Progress::bytes("Receiving a snapshot", 0), 0);
     while let Some(chunk) = read_chunk_with_timeout(&mut body).await? {
         metrics.snapshot_received_bytes.add(chunk.len() as f64);
         progress.add(chunk.len());
         let disk = vfs.disk_space(directory).map_err(text)?;
-        disk_space::check_space_for_snapshot(disk, chunk.len() as u64)
-            .map_err(|error| SnapshotRejection::NoSpace(error.to_string()))?;
+        disk_space::check_space_for_snapshot(disk, stored_bytes, chunk.len() as u64)
+            .map_err(|error| SnapshotRejection::NoSpace(Resource::Disk, error.to_string()))?;
+        stored_bytes += chunk.len() as u64;
         block_in_place(|| file.write_all(&chunk)).map_err(text)?;
     }
     Ok(())

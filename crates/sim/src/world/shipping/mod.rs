@@ -90,7 +90,12 @@ impl Backups {
             is_enabled: config.has_random_faults
                 && !matches!(
                     config.drill,
-                    Some(FaultDrill::Liveness | FaultDrill::Shortages | FaultDrill::Absences)
+                    Some(
+                        FaultDrill::Liveness
+                            | FaultDrill::Shortages
+                            | FaultDrill::Pairs
+                            | FaultDrill::Absences
+                    )
                 )
                 && random.chance(1, 5),
             fault_percent: *random.pick(&[2, 10, 30]),
