@@ -67,8 +67,9 @@ use kvorum_storage::wal::{self, AppendTicket, JobId};
 
 use crate::apply::{self, Apply};
 use crate::checkpoint::{self, Checkpointer};
+use crate::condition::Condition;
 use crate::consensus::{
-    self, Consensus, InitialMember, PeerProgress, Proposal, RaftRestoreError, RaftStatus, Standing,
+    self, Consensus, InitialMember, PeerProgress, Proposal, RaftRestoreError, RaftStatus,
 };
 use crate::history::HistoryStamp;
 use crate::lease::{self, LeaseDeadlines};
@@ -134,6 +135,8 @@ pub struct Core {
     consensus: Consensus,
     log: wal::WriteAheadLog,
     apply: Apply,
+    /// Whether apply has taken a step since the last tick.
+    has_apply_stepped: bool,
     lease: LeaseDeadlines,
     lease_ticked: Option<Moment>,
     unapplied_revokes: UnappliedRevokes,
@@ -265,6 +268,7 @@ impl Core {
             log,
             apply,
             lease,
+            has_apply_stepped: false,
             lease_ticked: None,
             unapplied_revokes: UnappliedRevokes::default(),
             ttl_requests: VecDeque::new(),
@@ -352,6 +356,8 @@ impl Core {
         let consensus = match input {
             CoreInput::Tick => {
                 self.request_wal_flush_after_idle_tick();
+                let has_stepped = std::mem::take(&mut self.has_apply_stepped);
+                self.consensus.is_apply_blocked = !has_stepped && !self.queues.apply.is_empty();
                 consensus::ConsensusInput::Tick
             }
             CoreInput::Propose(proposals) => consensus::ConsensusInput::Propose(proposals),
@@ -404,6 +410,7 @@ impl Core {
             }
             CoreInput::History(history) => consensus::ConsensusInput::History(history),
             CoreInput::Shortage(resource, it) => consensus::ConsensusInput::Shortage(resource, it),
+            CoreInput::NoRoomForSnapshot(it) => consensus::ConsensusInput::NoRoomForSnapshot(it),
             CoreInput::PeerShortage(peer, it) => consensus::ConsensusInput::PeerShortage(peer, it),
             CoreInput::PeerDisconnected(peer) => consensus::ConsensusInput::PeerDisconnected(peer),
             CoreInput::Removed(by, history) => consensus::ConsensusInput::Removed(by, history),
@@ -432,7 +439,8 @@ impl Core {
                 }
                 return self.route_wal_outputs();
             }
-            CoreInput::Diverged => return self.consensus.mark_diverged(),
+            CoreInput::Compared(data) => return self.consensus.data = data,
+            CoreInput::Joining(is_joining) => return self.consensus.is_joining = is_joining,
             CoreInput::Flush => return self.queues.flush = true,
             CoreInput::KeepAlive { token, id } => {
                 return self
@@ -465,7 +473,9 @@ impl Core {
     /// Whether Raft ticks have any effect. While they do not, the shell may skip them and need not catch up
     /// later.
     pub fn needs_ticks(&self) -> bool {
-        self.consensus.needs_ticks() || self.log.buffered_bytes() > 0
+        self.consensus.needs_ticks()
+            || self.log.buffered_bytes() > 0
+            || !self.queues.apply.is_empty()
     }
 
     /// Whether a state machine has pending work.
@@ -589,9 +599,17 @@ impl Core {
         self.consensus.status()
     }
 
-    /// Whether this member and its peers keep up.
-    pub fn standing(&self) -> Standing {
-        self.consensus.standing()
+    /// The member's condition. Its role is that of the applied state, so it changes before any reply that shows the change.
+    pub fn condition(&self) -> Condition {
+        let membership = &self.apply.cluster().membership;
+        let own = membership.member(self.apply.local_identity().member);
+        self.consensus
+            .condition_with_vote(own.is_some_and(|it| !it.is_learner))
+    }
+
+    /// Consensus, for questions about the peers.
+    pub fn consensus(&self) -> &Consensus {
+        &self.consensus
     }
 
     /// Replication progress by ascending member ID; empty unless this member is the leader.

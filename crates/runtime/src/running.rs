@@ -140,13 +140,15 @@ impl RunningMember {
         };
         let published = PublishedState::new(
             identity,
-            view,
+            (view, core.condition()),
             watch,
             options.authenticator,
             options.metrics,
             options.insight,
         );
         published.set_history(core.history());
+        // This puts the first condition into the metrics.
+        published.change_condition(|_| ());
         let published = Arc::new(published);
         let runtime = options.peers.runtime;
         let driver = Arc::new(SharedCoreDriver::new(Arc::clone(&queue), options.workers));

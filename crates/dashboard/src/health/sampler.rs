@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use kvorum_findings::report::{
-    AsideCause, FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport,
-    LeaderChangeReport, MemberStatusReport, StorageUsageReport,
+    FollowerLatencyReport, HexMemberId, LatencyHistory, LatencyReport, LeaderChangeReport,
+    MemberStatusReport, StorageUsageReport,
 };
-use kvorum_member::consensus::{DiskCondition, Trouble};
 use kvorum_metrics::Histogram;
 use kvorum_proto::ids::MemberId;
 use kvorum_runtime::MemberHandle;
@@ -144,19 +143,11 @@ impl MemberMetricsSampler {
             lags: in_seconds(member.leader_latency().lags(Instant::now())),
             latency: self.recent_latency(),
             slow_for: self.slow_since.map_or(0.0, seconds_since),
-            is_disk_stalled: member.disk_condition() >= DiskCondition::Stalled,
-            is_disk_full: member.is_disk_low(),
-            is_held_for_memory: member.standing().held_for_memory_of.is_some(),
-            stepped_aside: member.stepped_aside().map(|trouble| match trouble {
-                Trouble::HungDisk => AsideCause::HungDisk,
-                Trouble::FullDisk => AsideCause::FullDisk,
-                Trouble::FullMemory => AsideCause::FullMemory,
-            }),
             requests_per_second: self.ticks.front().zip(self.ticks.back()).map_or(0.0, rate),
             keys: metrics.keys.value() as u64,
             watchers: metrics.watchers.value() as u64,
             space: self.storage_usage(member),
-            ..MemberStatusReport::default()
+            ..MemberStatusReport::of(member.condition())
         }
     }
 

@@ -3,6 +3,7 @@
 mod catch_up;
 mod commit_probes;
 mod committed_changes;
+mod condition;
 mod etcd_leader;
 mod history;
 mod inputs;
@@ -44,6 +45,7 @@ use super::{
     ConsensusInput, ConsensusOutput, Leadership, MESSAGES_IN_FLIGHT_MAX, PeerProgress, Proposal,
     RaftConfig, RaftRole, RaftStatus, SnapshotNumber, convert, raft_logger,
 };
+use crate::condition::Data;
 use crate::spare::ReusableVec;
 use committed_changes::CommittedChanges;
 use history::HistoryTracker;
@@ -53,8 +55,8 @@ use start_marks::MarkTracker;
 
 /// The committed entries in one `Ready` are limited to apply's byte budget divided by this.
 const READIES_PER_CREDIT: u64 = 4;
-/// A member with priority 0, or one that `link_health` has just replaced, campaigns this many election timeouts late.
-/// By then every other voter has had its turn.
+/// A member with priority 0, one that cannot apply, or one that `link_health` has just replaced, campaigns this many
+/// election timeouts late. By then every other voter has had its turn.
 const ARBITER_DELAY_TIMEOUTS: usize = 2;
 
 /// The Raft state machine of one member. Call [`input`](Self::input), then [`poll`](Self::poll), then drain
@@ -75,14 +77,22 @@ pub struct Consensus {
     /// The size of the replicated state.
     state_bytes: u64,
     is_memory_critical: bool,
-    has_diverged: bool,
+    /// What the shell has found out about the data; the comparisons run there.
+    pub(crate) data: Data,
+    /// Whether the member has added itself to the cluster, and may still wait for its vote.
+    pub(crate) is_joining: bool,
+    pub(crate) is_removed: bool,
+    /// Whether apply has had work since the previous tick, and has taken no step.
+    pub(crate) is_apply_blocked: bool,
+    /// While there is no leader, the tick at which the last one was lost.
+    leader_lost_at: Option<u64>,
     etcd_leader: etcd_leader::EtcdLeaderGuard,
     preference: LeaderPreference,
     disk: DiskHealth,
     link: LinkHealth,
     shortage: ShortageRule,
-    /// The member that was last asked to take over because this one cannot keep up.
-    last_successor: Option<MemberId>,
+    /// The member that was last asked to take over; at first, this member itself.
+    last_successor: MemberId,
     reads: PendingReads,
     peer_reads: PeerReads,
     leader_support: LeaderSupport,
@@ -292,12 +302,16 @@ impl Consensus {
             paces: BTreeMap::new(),
             state_bytes: 0,
             is_memory_critical: false,
-            has_diverged: false,
+            data: Data::Sound,
+            is_joining: false,
+            is_removed: false,
+            is_apply_blocked: false,
+            leader_lost_at: None,
             preference: LeaderPreference::default(),
             disk: DiskHealth::new(&config),
             link: LinkHealth::default(),
             shortage: ShortageRule::new(config.election_ticks as u64),
-            last_successor: None,
+            last_successor: config.member,
             leader_support: LeaderSupport::default(),
             announced_replicas: BTreeSet::new(),
             etcd_leader: etcd_leader::EtcdLeaderGuard::default(),
@@ -440,6 +454,9 @@ impl Consensus {
                 self.shortage.on_measured(resource, shortage);
                 self.check_shortage();
             }
+            ConsensusInput::NoRoomForSnapshot(resource) => {
+                self.shortage.on_snapshot_refused(self.now, resource);
+            }
             ConsensusInput::PeerShortage(peer, notice) => self.on_shortage_of_peer(peer, notice),
             ConsensusInput::History(history) => self.on_history_check(history),
         }
@@ -543,7 +560,8 @@ impl Consensus {
         let has_peers = self.node.raft.prs().iter().count() > 1;
         let has_pending =
             !self.queued.is_empty() || !self.reads.is_empty() || !self.submitted.is_empty();
-        has_peers || has_pending || !self.leadership.alone || !self.shortage.is_idle()
+        let may_stall = !self.pending_appends.is_empty() || self.disk.is_apply_blocked();
+        has_peers || has_pending || may_stall || !self.leadership.alone || !self.shortage.is_idle()
     }
 
     /// The term of the last log entry.
@@ -586,6 +604,9 @@ impl Consensus {
                 is_learner: learners.contains(id),
                 matched: LogIndex(progress.matched),
                 is_active: MemberId(*id) == local_id || progress.recent_active,
+                is_present: self.retention.is_present(self.now, *id, &self.config),
+                is_sick: self.shortage.is_peer_short(MemberId(*id))
+                    || self.retention.is_delayed(*id),
                 priority: self.preference.priority_of(MemberId(*id)),
             })
             .collect();
@@ -685,7 +706,6 @@ impl Consensus {
             },
             settled,
             alone: settled && self.is_only_voter() && !has_replicas && !may_be_promoting,
-            replica: self.replica_state(),
         }
     }
 
@@ -773,7 +793,9 @@ impl Consensus {
     }
 
     fn ticks_until_campaign(&self) -> usize {
-        let is_last = self.config.leader_priority == 0 || self.link.holds_back();
+        let is_last = self.config.leader_priority == 0
+            || self.link.holds_back()
+            || self.disk.is_apply_stalled();
         let delay = usize::from(is_last) * ARBITER_DELAY_TIMEOUTS;
         self.seeded_election_timeout() + delay * self.config.election_ticks
     }

@@ -20,7 +20,7 @@ impl Core {
                 // A member that has stepped aside sends its clients to the others. Its own reads, for leases and
                 // snapshots, go on.
                 consensus::ConsensusInput::Read(token)
-                    if token.0 < CONFIRM_TOKENS && self.consensus.trouble().is_some() =>
+                    if token.0 < CONFIRM_TOKENS && self.consensus.condition().aside().is_some() =>
                 {
                     let error = apply::RequestError::DiskStalled;
                     self.outputs
@@ -102,6 +102,7 @@ impl Core {
     }
 
     pub(super) fn step_apply(&mut self) {
+        self.has_apply_stepped = true;
         if let Some(input) = self.queues.apply.pop_front() {
             // A batch never mixes replayed and new entries, so one answer holds for the whole step.
             let replayed = self.replay_progress().is_some();

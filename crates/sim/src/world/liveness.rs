@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use kvorum_member::core::Core;
+use kvorum_member::condition::Data;
+use kvorum_member::core::{Core, CoreInput};
 use kvorum_proto::ids::{LeaseId, Moment, RequestId, Term};
 
 use super::client::SimClient;
@@ -81,6 +82,9 @@ impl LivenessDrill<'_> {
         self.await_healthy_cluster()?;
         // Followers forward nothing before the first request, which a real leader makes by publishing its attributes.
         self.write_through(self.leader);
+        if self.world.is_drill_active(FaultDrill::Pairs) {
+            return self.run_pairs_of_faults(end);
+        }
         // Its faults can cut off the member that a lease holder uses.
         while self.world.is_drill_active(FaultDrill::Shortages) {
             if self.world.now >= end {
@@ -183,6 +187,13 @@ impl LivenessDrill<'_> {
         self.world
             .log_and_count_fault(self.leader, "stops applying entries", "apply stalls");
         self.world.nodes[self.leader].stalled_until = self.world.now + FAULT_LENGTH;
+        self.world
+            .note_trouble(self.leader, self.world.now + FAULT_LENGTH);
+        self.await_state(
+            "a leader that applies nothing must step aside",
+            FAULT_LENGTH,
+            |it| it.refuses_clients(it.leader),
+        )?;
         self.run_for(FAULT_LENGTH)
     }
 
@@ -208,18 +219,16 @@ impl LivenessDrill<'_> {
 
     /// The member's state stays correct, so it returns to service afterwards.
     fn outvote_leader(&mut self) -> Verdict {
-        let set_diverged = |it: &mut Self, has_diverged| {
+        let set_data = |it: &mut Self, data| {
             let process = it.world.nodes[it.leader].process.as_mut();
-            process
-                .expect("this drill kills no member")
-                .upkeep
-                .has_diverged = has_diverged;
+            let process = process.expect("this drill kills no member");
+            process.input(CoreInput::Compared(data));
         };
-        set_diverged(self, true);
+        set_data(self, Data::Diverged);
         self.await_state("a diverged leader must hand over", HANDOVER_MAX, |it| {
             it.world.leader().is_some_and(|leader| leader != it.leader)
         })?;
-        set_diverged(self, false);
+        set_data(self, Data::Sound);
         Ok(())
     }
 
@@ -251,7 +260,7 @@ impl LivenessDrill<'_> {
 // The clients and the checks.
 impl LivenessDrill<'_> {
     /// Waits until there is a leader, and all members have applied all committed entries.
-    fn await_healthy_cluster(&mut self) -> Verdict {
+    pub(super) fn await_healthy_cluster(&mut self) -> Verdict {
         self.await_state(
             "a lagging member must catch up under load",
             RECOVERY_MAX,
@@ -340,12 +349,12 @@ impl LivenessDrill<'_> {
         if holds {
             return Ok(());
         }
-        let states = self.cores().map(|core| (core.status(), core.standing()));
+        let states = self.cores().map(|core| (core.status(), core.condition()));
         let details = format!("the members are at {:?}", states.collect::<Vec<_>>());
         Err(Violation { property, details })
     }
 
-    fn hang_disk(&mut self, member: NodeIndex, length: Duration) {
+    pub(super) fn hang_disk(&mut self, member: NodeIndex, length: Duration) {
         self.world
             .log_and_count_fault(member, "has a disk that hangs", "disk jobs hung");
         self.world.nodes[member].disk_hung_until = self.world.now + length;
@@ -399,7 +408,6 @@ impl LivenessDrill<'_> {
     }
 
     fn refuses_clients(&self, member: NodeIndex) -> bool {
-        let process = self.world.nodes[member].process.as_ref();
-        process.is_some_and(|it| it.core.standing().trouble.is_some())
+        self.world.condition(member).aside().is_some()
     }
 }

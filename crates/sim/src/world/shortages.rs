@@ -7,7 +7,8 @@
 use std::mem::take;
 use std::time::Duration;
 
-use kvorum_member::consensus::{Resource, Shortage, ShortageNotice, Standing};
+use kvorum_member::condition::{Condition, Resource};
+use kvorum_member::consensus::{Shortage, ShortageNotice};
 use kvorum_member::core::CoreInput;
 use kvorum_proto::ids::Moment;
 
@@ -20,7 +21,7 @@ use crate::history::{ClientRequest, KeySpan, RequestOutcome};
 /// On average, a member runs short once in this many ticks.
 const SHORTAGE_ONE_IN: u64 = 500;
 const MARGINS: [u64; 3] = [0, 5_000, AMPLE];
-const AMPLE: u64 = 1 << 40;
+pub(super) const AMPLE: u64 = 1 << 40;
 /// More than an empty store takes.
 const SMALL_STORE_BYTES: u64 = 40_000;
 const SECOND: Duration = Duration::from_secs(1);
@@ -70,6 +71,7 @@ impl Simulation {
                 let shortage = Shortage {
                     is_acute: true,
                     spare_bytes,
+                    last_resort_bytes: spare_bytes,
                 };
                 process.input(CoreInput::Shortage(resource, Some(shortage)));
             }
@@ -91,18 +93,13 @@ impl Simulation {
         }
     }
 
-    /// Whether the member admits no write that adds data.
+    /// Whether the member holds writes for any resource.
     pub(super) fn holds_writes(&self, node_index: NodeIndex) -> bool {
-        let standing = self.standing(node_index);
-        standing.held_for_disk_of.is_some() || standing.held_for_memory_of.is_some()
+        let condition = self.condition(node_index);
+        condition.holds_writes(Resource::Disk) || condition.holds_writes(Resource::Memory)
     }
 
-    fn standing(&self, node_index: NodeIndex) -> Standing {
-        let process = self.nodes[node_index].process.as_ref();
-        process.map(|it| it.core.standing()).unwrap_or_default()
-    }
-
-    fn make_short(&mut self, node_index: NodeIndex, spare_bytes: u64, length: Duration) {
+    pub(super) fn make_short(&mut self, node_index: NodeIndex, spare_bytes: u64, length: Duration) {
         self.log_and_count_fault(node_index, "runs short", "members short of a resource");
         self.nodes[node_index].limit = Some(ResourceLimit {
             resource: *self.shortage_rng.pick(&[Resource::Disk, Resource::Memory]),
@@ -137,7 +134,7 @@ impl LivenessDrill<'_> {
         self.world.cuts.clear();
         self.world.nodes.iter_mut().for_each(|it| it.limit = None);
         self.await_state("a member with room must return", RETURN_MAX, |it| {
-            (members.iter()).all(|member| it.world.standing(*member) == Standing::default())
+            (members.iter()).all(|member| it.world.condition(*member) == Condition::default())
         })
     }
 
@@ -198,7 +195,7 @@ impl LivenessDrill<'_> {
         lost.iter()
             .for_each(|it| self.isolate(*it, 10 * RETURN_MAX));
         self.await_state("a needed member must return", RETRIAL_MAX, |it| {
-            it.world.standing(short).trouble.is_none() && it.world.holds_writes(short)
+            it.world.condition(short).aside().is_none() && it.world.holds_writes(short)
         })?;
         self.expect_deletes_through(short)?;
         self.world.cuts.clear();
@@ -235,7 +232,7 @@ impl LivenessDrill<'_> {
         limit.store_bytes = process.view.footprint().of(limit.resource);
         self.await_aside(&[short], VERDICT_MAX)?;
         self.await_state("a member must keep within its margin", RETURN_MAX, |it| {
-            it.world.standing(short).has_left_log
+            it.world.condition(short).has_left_log()
         })?;
         self.is_writing = false;
         self.expect_deletes()?;
@@ -247,7 +244,7 @@ impl LivenessDrill<'_> {
         self.await_state(
             "a member must return once the store has shrunk",
             RETURN_MAX,
-            |it| it.world.standing(short).trouble.is_none(),
+            |it| it.world.condition(short).aside().is_none(),
         )?;
         self.resume_writes(paused);
         self.world.count_event("returns to a store that has shrunk");
@@ -278,7 +275,7 @@ impl LivenessDrill<'_> {
         }
     }
 
-    fn draw(&mut self, low: usize, high: usize) -> usize {
+    pub(super) fn draw(&mut self, low: usize, high: usize) -> usize {
         self.world.shortage_rng.between(low as u64, high as u64) as usize
     }
 }
@@ -289,13 +286,15 @@ impl LivenessDrill<'_> {
         self.await_state(
             "a full member that is not needed must step aside",
             limit,
-            |it| (short.iter()).all(|member| it.world.standing(*member).trouble.is_some()),
+            |it| (short.iter()).all(|member| it.world.condition(*member).aside().is_some()),
         )
     }
 
     fn await_stop_of_writes(&mut self, limit: Duration) -> Verdict {
         self.await_state("writes must stop while a quorum is short", limit, |it| {
-            (0..it.world.nodes.len()).all(|member| it.world.holds_writes(member))
+            (0..it.world.nodes.len()).all(|member| {
+                it.world.holds_writes(member) || it.world.condition(member).aside().is_some()
+            })
         })
     }
 
@@ -325,14 +324,18 @@ impl LivenessDrill<'_> {
         Ok(())
     }
 
-    fn put(&mut self, member: NodeIndex) -> Result<bool, Violation> {
+    pub(super) fn put(&mut self, member: NodeIndex) -> Result<bool, Violation> {
         let world = &mut *self.world;
         let put = world.clients[self.holder].probe_put_request(&mut world.traffic_rng);
         self.call(member, put)
     }
 
     /// Returns whether the request succeeds in time. It comes from the lease holder, which has nothing else to do.
-    fn call(&mut self, member: NodeIndex, request: ClientRequest) -> Result<bool, Violation> {
+    pub(super) fn call(
+        &mut self,
+        member: NodeIndex,
+        request: ClientRequest,
+    ) -> Result<bool, Violation> {
         let operation = self.send(self.holder, member, request);
         for _ in 0..15 {
             self.run_for(SECOND / 10)?;
