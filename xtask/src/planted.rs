@@ -21,6 +21,7 @@ mod history_bugs;
 mod priority_bugs;
 mod raft_bugs;
 mod shortage_bugs;
+mod stall_bugs;
 mod start_bugs;
 mod time_bugs;
 
@@ -72,6 +73,7 @@ fn numbered_bugs() -> impl Iterator<Item = (u32, &'static [Bug])> {
         start_bugs::BUGS,
         shortage_bugs::BUGS,
         condition_bugs::BUGS,
+        stall_bugs::BUGS,
     ]
     .into_iter();
     (1..).zip(lists.flat_map(|list| list.chunk_by(|one, next| one.name == next.name)))

@@ -11,7 +11,7 @@
 //! 3. *Log* groups appends into one [`CoreOutput::Job`]. The shell writes and syncs it, then reports
 //!    [`CoreInput::JobDone`]. Appends that arrive meanwhile form the next group.
 //! 4. Once the ticket is durable, *consensus* counts the local copy. It delivers the entry when a quorum has
-//!    it.
+//!    it, whether or not that includes this member.
 //! 5. *Apply* updates the state, publishes a view, and only then emits [`CoreOutput::Reply`]. Events go to
 //!    [`CoreOutput::Watch`].
 //! 6. The applied index goes back to consensus, which trims the in-memory log.
@@ -163,6 +163,8 @@ pub struct Core {
     tight_merge_bytes: Option<u64>,
     /// The WAL's last index and buffered bytes at the previous tick, if anything was buffered.
     unflushed_at_last_tick: Option<(LogIndex, usize)>,
+    /// The ticket of the last append that the WAL has taken.
+    submitted: AppendTicket,
     /// The ticket of the last durable WAL append.
     durable: AppendTicket,
     /// Installed snapshots whose files have not replaced the old checkpoint yet.
@@ -286,6 +288,7 @@ impl Core {
             segment_records: u64::MAX,
             tight_merge_bytes: None,
             unflushed_at_last_tick: None,
+            submitted: AppendTicket::default(),
             durable: AppendTicket::default(),
             adopting: VecDeque::new(),
             received: BTreeMap::new(),
@@ -448,6 +451,13 @@ impl Core {
                     .lease
                     .push_back(lease::LeaseInput::KeepAlive { token, id });
             }
+            CoreInput::ForwardedKeepAlive {
+                token,
+                id,
+                follower,
+            } => {
+                return self.queue_forwarded_keep_alive(token, id, follower);
+            }
             CoreInput::TimeToLive { token, id } => {
                 // A faster member may have acknowledged a grant or revoke that this one has yet to apply.
                 let request = lease::LeaseInput::TimeToLive { token, id };
@@ -496,7 +506,9 @@ impl Core {
             // It would seal or publish half a revision.
             MemberComponent::Checkpoint if self.apply.is_mid_entry() => false,
             MemberComponent::Checkpoint => {
-                !queues.state_done.is_empty() || self.checkpoint_is_due(now)
+                !queues.state_done.is_empty()
+                    || self.checkpoint_is_due(now)
+                    || self.checkpoints.is_manifest_due(|| self.status().persisted)
             }
             MemberComponent::Lease => !queues.lease.is_empty() || self.lease_tick_is_due(now),
             MemberComponent::Compaction => self.apply.compaction_pending(),
@@ -532,7 +544,7 @@ impl Core {
     /// Processes the queued inputs of one state machine. Apply handles only one input or slice per step.
     pub fn step(&mut self, machine: MemberComponent, now: Moment) {
         match machine {
-            MemberComponent::Consensus => self.step_consensus(),
+            MemberComponent::Consensus => self.step_consensus(now),
             MemberComponent::Log => self.step_log(),
             MemberComponent::Apply => self.step_apply(),
             MemberComponent::Lease => self.step_lease(now),

@@ -37,6 +37,7 @@ mod wait_log;
 mod watch_thread;
 
 pub use clock::MonotonicClock;
+pub use commands::command::LeaseRequest;
 pub use commands::waiters::{LeaseResult, LeaseResultSink, LeaseWaiter};
 pub use driver::core_thread::{CoreSettings, EntrySink, StopReason};
 pub use identity::MemberIdentity;

@@ -18,7 +18,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const USAGE: &str =
     "usage: sim [--seeds N,A..B,...] [--seconds N] [--mix quiet|rough|hostile] [--members N]
-           [--drill elections|links|membership|comebacks|snapshots|liveness|shortages|joins|repairs|recoveries|replicas|absences|mistakes|priorities|backups]
+           [--drill elections|links|membership|comebacks|snapshots|liveness|shortages|pairs|joins|repairs|recoveries|replicas|absences|stalls|mistakes|priorities|backups]
            [--find N] [--jobs N] [--pairs] [--coverage] [--verbose]
        sim --replay SEED [--around LINE] [--steps] [--seconds N] [--mix ...] [--members N] ...
        sim --shrink SEED [--seconds N] [--mix ...] [--members N] ...

@@ -564,8 +564,8 @@ pub(super) const BUGS: &[Bug] = &[
         file: "member/src/checkpoint/machine.rs",
         drill: None,
         change: (
-            "let listed: Vec<ListedSegment> = listed.collect::<Option<_>>()?;",
-            "let listed: Vec<ListedSegment> = if BUG { listed.flatten().collect() } else { listed.collect::<Option<_>>()? };",
+            "segments.all(|id| self.files.contains_key(id))\n    }",
+            "segments.all(|id| BUG || self.files.contains_key(id))\n    }",
         ),
     },
     Bug {

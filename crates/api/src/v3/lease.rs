@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvorum_insight::Counts;
 use kvorum_member::apply::RequestError;
-use kvorum_member::core::CoreInput;
 use kvorum_member::{check, lease};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
 use kvorum_proto::etcdserverpb::{
@@ -15,6 +14,7 @@ use kvorum_proto::etcdserverpb::{
     LeaseTimeToLiveResponse,
 };
 use kvorum_proto::ids::LeaseId;
+use kvorum_runtime::LeaseRequest;
 use kvorum_threads::Mutex;
 
 use super::{
@@ -68,10 +68,10 @@ pub(super) fn time_to_live(
             keys: Vec::new(),
         })
     };
-    let make_input = |token, id| CoreInput::TimeToLive { token, id };
     let callback = move |ttl| reply.compute_and_send_in_caller_task(move || respond(ttl));
     let waiter = LeaseWaiter::Callback(Box::new(callback));
-    api.member.queue_lease_request(turn, id, make_input, waiter);
+    api.member
+        .queue_lease_request(turn, id, LeaseRequest::TimeToLive, waiter);
 }
 
 /// A lease keep-alive stream. Requests are pipelined, and responses are sent in request order.
@@ -201,8 +201,7 @@ impl KeepAliveProcessor {
         if !member.has_lease_deadlines() {
             return member.forward_keep_alive(id, waiter);
         }
-        let make_input = |token, id| CoreInput::KeepAlive { token, id };
-        member.queue_lease_request(turn, id, make_input, waiter);
+        member.queue_lease_request(turn, id, LeaseRequest::KeepAlive, waiter);
     }
 
     /// Sends a keep-alive response. Returns false if an error ended the stream.

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 
-use kvorum_member::core::CoreInput;
 use kvorum_member::lease::REVOKES_IN_FLIGHT_MAX;
 use kvorum_proto::etcdserverpb::watch_request::RequestUnion;
 use kvorum_proto::etcdserverpb::{
@@ -12,6 +11,7 @@ use kvorum_proto::etcdserverpb::{
     WatchResponse,
 };
 use kvorum_proto::ids::LeaseId;
+use kvorum_runtime::LeaseRequest;
 use kvorum_transport::{CallContext, InProcessCaller, Metadata, RemoteClient, StreamEvent};
 use prost::Message as _;
 
@@ -77,8 +77,7 @@ fn report_lease_counts_each_iteration(
             // A command sent from here would join this iteration of the core thread. One sent from a response
             // callback joins the next.
             let next_member = member.clone();
-            let make_input = |token, id| CoreInput::TimeToLive { token, id };
-            member.send_lease_request(LeaseId(1), make_input, move |_| {
+            member.send_lease_request(LeaseId(1), LeaseRequest::TimeToLive, move |_| {
                 report_lease_counts_each_iteration(next_member, granted, counts);
             });
         }

@@ -63,7 +63,7 @@ enum CheckpointPhase {
 
 /// The checkpoint state machine.
 ///
-/// A manifest is written only after all its segments, and no file is released before the WAL record is
+/// A manifest is written only after all its segments and its log entry, and no file is released before the WAL record is
 /// durable.
 #[derive(Debug)]
 pub(crate) struct Checkpointer {
@@ -167,14 +167,27 @@ impl Checkpointer {
         }
     }
 
-    /// Returns the checkpoint's manifest once all its segments are written.
-    pub(crate) fn take_manifest_if_segments_written(&mut self) -> Option<Manifest> {
-        let CheckpointPhase::WritingSegments(sealed) = &mut self.phase else {
+    /// Whether all that the next manifest refers to is durable, if the WAL is up to `persisted`.
+    pub(crate) fn is_manifest_due(&self, persisted: impl FnOnce() -> LogIndex) -> bool {
+        let CheckpointPhase::WritingSegments(sealed) = &self.phase else {
+            return false;
+        };
+        // Apply may be ahead of the WAL. A start replays the WAL from the manifest's entry, and refuses a manifest whose
+        // entry the WAL lacks.
+        let has_entry = sealed.index <= persisted();
+        // The newest segment is written last.
+        let mut segments = sealed.segments.iter().rev();
+        has_entry && segments.all(|id| self.files.contains_key(id))
+    }
+
+    /// Returns the checkpoint's manifest once it is [due](Self::is_manifest_due).
+    pub(crate) fn take_manifest_if_due(&mut self, persisted: LogIndex) -> Option<Manifest> {
+        let is_due = self.is_manifest_due(|| persisted);
+        let (true, CheckpointPhase::WritingSegments(sealed)) = (is_due, &mut self.phase) else {
             return None;
         };
-        let listed = sealed.segments.iter().map(|id| self.files.get(id).copied());
-        // One segment that is not durable yet postpones the whole manifest.
-        let listed: Vec<ListedSegment> = listed.collect::<Option<_>>()?;
+        let listed = sealed.segments.iter().filter_map(|id| self.files.get(id));
+        let listed = listed.copied().collect();
         let manifest = Manifest {
             index: sealed.index,
             term: sealed.term,

@@ -6,7 +6,7 @@
 //! must be replayed. Checkpoints are incremental: the in-memory run becomes a new segment, and older segments
 //! are only listed again. `Checkpointer` makes each of these durable before it starts the next:
 //!
-//! 1. the segments and their directory entries;
+//! 1. the segments and their directory entries, and entry N in the WAL;
 //! 2. the manifest: N, its term, the segment list, and all state that is not in segments;
 //! 3. in the WAL, a hard state with commit ≥ N and the snapshot record {N}.
 //!

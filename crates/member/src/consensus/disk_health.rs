@@ -1,7 +1,8 @@
 //! Decides when a hung or slow disk makes a member give up the leadership or its clients.
 //!
-//! A leader writes its WAL in parallel with its followers, so Raft never notices that its disk hangs. But it
-//! applies nothing, and so cannot answer its own clients.
+//! A leader writes its WAL in parallel with its followers, so Raft never notices that its disk hangs. It
+//! applies what the others commit, as a follower does, but only up to a bound (`driver::delivery`). After that it cannot
+//! answer its own clients.
 //!
 //! Stepping aside helps only if the others are better off, and the log shows whether they are. An entry that
 //! is committed but not durable here was stored by a quorum without this member. That may have happened just
@@ -67,8 +68,10 @@ pub(super) struct DiskHealth {
 #[derive(Debug, Default)]
 struct RunningWrite {
     ticks: u64,
-    /// Ticks at which committed entries waited for this write.
+    /// Ticks at which this write lacked committed entries.
     behind_ticks: u64,
+    /// Whether apply waited for it at the last tick, instead of running ahead.
+    holds_apply: bool,
     witness_index: Option<u64>,
     ticks_since_witness_committed: u64,
 }
@@ -131,7 +134,7 @@ impl DiskHealth {
             Disk::Working
         } else if self.write.is_bypassed() {
             Disk::Bypassed
-        } else if self.write.behind_ticks > 0 {
+        } else if self.write.holds_apply {
             Disk::Behind
         } else {
             Disk::Stalled
@@ -214,6 +217,7 @@ impl DiskHealth {
         let committed = log.committed.0.max(self.announced_commit);
         let is_behind = committed > log.persisted.0;
         write.behind_ticks += u64::from(is_behind);
+        write.holds_apply = is_behind && committed > log.applied.0;
         match write.witness_index {
             Some(index) => {
                 write.ticks_since_witness_committed += u64::from(committed >= index);
@@ -226,7 +230,7 @@ impl DiskHealth {
             None => {}
         }
         let hangs = write.ticks >= self.timeout_ticks && write.is_bypassed();
-        // A slow disk alone does no harm. It matters only while committed entries wait for it.
+        // A slow disk matters only while the others commit without it.
         if is_leader && (hangs || self.is_slow && is_behind) && self.may_hand_over(now) {
             (self.handed_over_at, self.was_slow) = (Some(now), !hangs);
             return Some(DiskAction::HandOver(Reason::MustLeave));

@@ -4,6 +4,7 @@ mod catch_up;
 mod commit_probes;
 mod committed_changes;
 mod condition;
+mod delivery;
 mod etcd_leader;
 mod history;
 mod inputs;
@@ -20,7 +21,7 @@ mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kvorum_proto::ids::{LogIndex, MemberId, RequestId, Term};
+use kvorum_proto::ids::{LogIndex, MemberId, Moment, RequestId, Term};
 use kvorum_proto::{raftpb, walpb};
 use kvorum_storage::wal::{AppendTicket, WalAppend};
 use raft::eraftpb::{self, ConfState, HardState};
@@ -399,6 +400,11 @@ impl Consensus {
         self.submitted.remove(id);
     }
 
+    /// Sets the time by which rounds of reads are paced. Nothing else depends on it, and no read's result does.
+    pub fn set_clock(&mut self, now: Moment) {
+        self.reads.set_clock(now);
+    }
+
     /// Handles one consensus input. Its outputs appear after [`poll`](Self::poll).
     pub fn input(&mut self, input: ConsensusInput) {
         if self.halted {
@@ -499,6 +505,7 @@ impl Consensus {
         self.update_start_marks();
         // This comes after the loop, so that the entries that the record's commit index covers precede it in the WAL.
         self.append_checkpoint_record();
+        self.deliver_entries_ahead_of_disk();
         while let Some(batch) = self.commit_queue.next_batch(self.first_held_change()) {
             self.outputs.push_back(ConsensusOutput::Commit(batch));
         }
@@ -650,8 +657,8 @@ impl Consensus {
             "raft handed over an uncommitted entry for applying"
         );
         assert!(
-            self.delivered.0 <= log.persisted,
-            "raft handed over an entry for applying before it was durable in the WAL"
+            self.node.store().trimmed_index() <= log.persisted.max(self.conf_snapshot_index.0),
+            "an entry left the in-memory raft log before it was durable in the WAL"
         );
         assert!(
             log.committed <= log.last_index(),

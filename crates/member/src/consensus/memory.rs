@@ -39,6 +39,8 @@ pub(super) struct MemoryLog {
     initial: HardState,
     /// The last applied entry.
     applied: u64,
+    /// The last entry that raft-rs has handed over for applying, which it does once the entry is durable here.
+    handed_over: u64,
     /// The Raft configuration as of the last applied entry.
     conf_state: ConfState,
 }
@@ -62,12 +64,21 @@ impl MemoryLog {
             entries: entries.into(),
             initial: hard_state,
             applied: trimmed.0,
+            handed_over: trimmed.0,
             conf_state,
         }
     }
 
     pub(super) fn set_applied(&mut self, index: u64) {
         self.applied = index;
+    }
+
+    pub(super) fn handed_over(&self) -> u64 {
+        self.handed_over
+    }
+
+    pub(super) fn set_handed_over(&mut self, index: u64) {
+        self.handed_over = index;
     }
 
     pub(super) fn is_single_member(&self) -> bool {
@@ -88,6 +99,7 @@ impl MemoryLog {
         self.entries.clear();
         self.offsets.truncate(1);
         self.trimmed_index = snapshot.index;
+        self.handed_over = snapshot.index;
         self.archive = LogArchive::after(snapshot.index, snapshot.term);
         self.conf_state = snapshot.get_conf_state().clone();
     }
@@ -117,9 +129,10 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Drops the entries up to `index` from memory.
+    /// Drops the entries up to `index` from memory, except those that were applied ahead of the disk.
     pub(super) fn trim(&mut self, index: u64) {
-        if index <= self.trimmed_index || index > self.last_entry_index() {
+        let index = index.min(self.handed_over);
+        if index <= self.trimmed_index {
             return;
         }
         let count = self.count_entries_up_to(index);
@@ -400,6 +413,7 @@ mod tests {
     #[test]
     fn log_trim_keeps_term_of_last_dropped_entry() {
         let mut log = log(&[(1, 1), (2, 2), (3, 2)]);
+        log.set_handed_over(2);
         log.trim(2);
         assert_eq!(
             (
@@ -416,7 +430,7 @@ mod tests {
             Err(StorageError::Compacted.into())
         );
         log.trim(9);
-        assert_eq!(log.trimmed_index(), 2, "trimming past the end is ignored");
+        assert_eq!(log.trimmed_index(), 2, "entry 3 is not durable yet");
     }
 
     #[test]
@@ -424,6 +438,7 @@ mod tests {
         let mut log = log(&[(1, 1), (2, 1), (3, 2), (4, 2), (5, 2)]);
         log.trim_to_bytes(0);
         assert_eq!(log.trimmed_index(), 0, "nothing is applied");
+        log.set_handed_over(4);
         log.set_applied(4);
         log.trim_to_bytes(799);
         assert_eq!(log.trimmed_index(), 1, "an entry counts 200 bytes");
@@ -444,6 +459,7 @@ mod tests {
         });
         log.set_applied(9);
         log.append(&[entry(10, 3)]);
+        log.set_handed_over(10);
         log.set_applied(10);
         assert!(log.has_correct_offsets());
         log.trim_to_bytes(199);

@@ -7,12 +7,12 @@
 //! # Ordering
 //!
 //! New entries are emitted as [`ConsensusOutput::Append`] with increasing [`AppendTicket`]s. On [`ConsensusInput::Persisted`] the
-//! local copy counts towards the quorum, and votes and acknowledgements are sent. Entries that are both
-//! committed and locally durable are emitted as [`ConsensusOutput::Commit`]. Apply reports its progress with
+//! local copy counts towards the quorum, and votes and acknowledgements are sent. Committed entries
+//! are emitted as [`ConsensusOutput::Commit`], also before they are durable here; see `driver::delivery`. Apply reports its progress with
 //! [`ConsensusInput::Applied`].
 //!
 //! ```text
-//! Propose ─► Append(ticket) ─► Persisted(ticket) ─► Commit(entries) ─► Applied(index)
+//! Propose ─► Append(ticket) ─► Persisted(ticket) on a quorum ─► Commit(entries) ─► Applied(index)
 //! Read    ─► one ReadIndex round for all pending reads ─► ReadReady(tokens, index)
 //! Snapshot ─► AppendSnapshot(ticket) ─► Persisted(ticket) ─► Install(index) ─► Applied(index)
 //! ```
@@ -37,8 +37,8 @@
 //!
 //! # Invariants
 //!
-//! * applied ≤ delivered ≤ committed ≤ last index; delivered entries are locally durable
-//! * persisted ≤ last index; trimmed ≤ applied
+//! * applied ≤ delivered ≤ committed ≤ last index
+//! * persisted ≤ last index; trimmed ≤ applied and trimmed ≤ persisted, except while a snapshot is installed
 //! * tickets increase by one; a message that depends on a ticket is sent only once that is durable
 //! * every message that is sent meets the rules that `convert` has for received ones
 //! * a read context is never reused, even across restarts (it contains the boot nonce)
@@ -66,6 +66,7 @@ mod reads;
 mod refusals;
 mod replicas;
 mod retention;
+mod round_pacing;
 mod shortage;
 mod submitted;
 #[cfg(test)]
@@ -89,9 +90,11 @@ pub use first_start::StartStatusAtPeer;
 pub use leader_priority::LEADER_PRIORITY_DEFAULT;
 pub use link_probe::is_link_probe;
 pub use log_comparison::HistoryCheck;
+pub use reads::FollowerTerm;
+pub use round_pacing::RoundPacer;
 pub use shortage::{Shortage, ShortageNotice, Stance, StoreFootprint};
 
-/// Proposals are rejected while more than this many committed, locally durable entries wait for apply.
+/// Proposals are rejected while more than this many committed entries wait for apply.
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `maxGapBetweenApplyAndCommitIndex`, which also counts
 /// only entries passed to apply (`server.go`, `updateCommittedIndex`).
 pub const PENDING_APPLY_ENTRIES_MAX: u64 = 5_000;
@@ -104,9 +107,9 @@ pub const FORWARDED_PENDING_APPLY_ENTRIES_MAX: u64 = 50_000;
 /// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxSizePerMsg`.
 pub const MESSAGE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Maximum number of in-flight append messages per follower.
-/// Source: etcd 3.7.1 `server/etcdserver/raft.go`, `maxInflightMsgs`.
-pub const MESSAGES_IN_FLIGHT_MAX: usize = 512;
+/// Maximum number of in-flight append messages per follower. One whose disk stalls acknowledges none, and serves its
+/// clients only for as long as appends keep coming. etcd's 512 would last a tenth of a second under load.
+pub const MESSAGES_IN_FLIGHT_MAX: usize = 4096;
 
 /// The default limit on the bytes in those messages. With a round trip of 100 ms, it allows 330 MB/s.
 pub const IN_FLIGHT_BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -189,7 +192,8 @@ pub struct RaftConfig {
     pub apply_credit_bytes: u64,
     /// Maximum entry bytes per Raft message. A single entry may exceed it.
     pub message_bytes_max: u64,
-    /// No further message goes to a follower while this many bytes are unacknowledged.
+    /// No further message goes to a follower while this many bytes are unacknowledged, and apply runs ahead of this
+    /// member's own disk by no more.
     pub in_flight_bytes_max: u64,
     /// How long a proposal or read stays queued without a leader.
     pub request_timeout_ticks: u64,

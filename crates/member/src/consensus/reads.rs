@@ -1,21 +1,22 @@
 //! Reads that wait for a read index.
 //!
-//! One ReadIndex round is in flight at a time. It covers all reads that were pending when it started; later
-//! reads wait for the next. A round without a response is retried with a new context. A late response still
-//! confirms the reads of its own round, or no read would succeed over a link that is slower than the retry.
+//! A ReadIndex round covers all reads that were pending when it started. Later reads wait for the next, and
+//! `round_pacing` says when that may start. A round without a response is retried with a new context. A late response
+//! still confirms the reads of its own round, or no read would succeed over a link that is slower than the retry.
 //!
 //! # Skipping the heartbeat round
 //!
 //! The leader needs a quorum to confirm that no newer leader exists. A follower's request includes its term,
 //! which proves that it had not voted in a later term when its reads arrived. If leader and follower form a
 //! quorum, as two of three do, any newer leader would have needed one of their votes, so the leader responds
-//! immediately. etcd's shorter contexts carry no term and get the usual round.
+//! immediately. etcd's shorter contexts carry no term and get the usual round. The keep-alives that a follower forwards
+//! come with the same proof.
 
 use std::collections::VecDeque;
 
-use kvorum_proto::ids::{LogIndex, MemberId, Term};
+use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
 
-use super::{READS_WAITING_MAX, ReadToken, RejectReason};
+use super::{READS_WAITING_MAX, ReadToken, RejectReason, RoundPacer};
 
 /// A read index request is retried after this many ticks (500 ms by default).
 /// Source: etcd 3.7.1 `server/etcdserver/v3_server.go`, `readIndexRetryTime`.
@@ -28,15 +29,24 @@ pub(super) type ReadContext = [u8; 32];
 /// Set in the counter of a commit probe.
 const PROBE_BIT: u64 = 1 << 63;
 
+/// A follower's word that it was still in this term after a request had reached it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FollowerTerm {
+    /// The follower that forwards the request.
+    pub member: MemberId,
+    /// It had not voted in a later term.
+    pub term: Term,
+}
+
 /// Parses the context of a read index request. Returns `None` for a context from etcd.
-pub(super) fn parse_requester_and_term(context: &[u8]) -> Option<(MemberId, Term)> {
+pub(super) fn parse_requester_and_term(context: &[u8]) -> Option<FollowerTerm> {
     let context: &ReadContext = context.try_into().ok()?;
     let (member, _) = context.split_first_chunk()?;
     let (_, term) = context.split_last_chunk()?;
-    Some((
-        MemberId(u64::from_be_bytes(*member)),
-        Term(u64::from_be_bytes(*term)),
-    ))
+    Some(FollowerTerm {
+        member: MemberId(u64::from_be_bytes(*member)),
+        term: Term(u64::from_be_bytes(*term)),
+    })
 }
 
 #[derive(Debug, Default)]
@@ -46,9 +56,10 @@ pub(super) struct PendingReads {
     counter: u64,
     /// The waiting reads with their arrival ticks, oldest first.
     waiting: VecDeque<(u64, ReadToken)>,
-    round: Option<ReadIndexRound>,
-    /// Retried rounds that still cover a read. They end with their reads, at the request timeout at the latest.
-    overdue: Vec<ReadIndexRound>,
+    /// The rounds that still cover a read, oldest first. They end with their reads, at the request timeout at the latest.
+    rounds: VecDeque<ReadIndexRound>,
+    pacer: RoundPacer,
+    clock: Moment,
     probe_answer: Option<(u64, LogIndex)>,
 }
 
@@ -56,6 +67,8 @@ pub(super) struct PendingReads {
 struct ReadIndexRound {
     context: ReadContext,
     start_tick: u64,
+    started: Moment,
+    term: Term,
     /// The read index request covers this many reads at the front of `waiting`.
     read_count: usize,
 }
@@ -85,22 +98,38 @@ impl PendingReads {
         self.waiting.is_empty()
     }
 
-    /// Starts a read index request unless one is in flight or no reads are pending. This member must not have
-    /// voted after `term`.
+    pub(super) fn set_clock(&mut self, now: Moment) {
+        self.clock = now;
+    }
+
+    /// Starts a read index request if a read needs one, and need not wait for an earlier request. This member must not
+    /// have voted after `term`.
     pub(super) fn start_read_index_round(&mut self, now: u64, term: Term) -> Option<ReadContext> {
-        if self.round.is_some() || self.waiting.is_empty() {
-            // A read that arrived after a round began cannot join it: the round's index may be older than a write that
-            // the client has seen.
+        if !self.is_round_due(now) {
             return None;
         }
         self.counter += 1;
         let context = self.context(self.counter, term);
-        self.round = Some(ReadIndexRound {
+        self.rounds.push_back(ReadIndexRound {
             context,
             start_tick: now,
+            started: self.clock,
+            term,
             read_count: self.waiting.len(),
         });
         Some(context)
+    }
+
+    fn is_round_due(&self, now: u64) -> bool {
+        let is_overdue = |round: &ReadIndexRound| now - round.start_tick >= ROUND_TICKS_MAX;
+        let Some(newest) = self.rounds.back().filter(|it| !is_overdue(it)) else {
+            return !self.waiting.is_empty();
+        };
+        // A read that arrived after a round began cannot join it: the round's index may be older than a write that the
+        // client has seen.
+        let open = || self.rounds.len() - self.rounds.partition_point(is_overdue);
+        let has_paused = |pause| self.clock.since(newest.started) >= pause;
+        self.waiting.len() > newest.read_count && self.pacer.pause(open()).is_some_and(has_paused)
     }
 
     pub(super) fn probe_context(&self, number: u64, term: Term) -> ReadContext {
@@ -132,27 +161,20 @@ impl PendingReads {
 
     /// Returns the confirmed reads, or nothing if `context` is not that of an open read index request.
     pub(super) fn take_confirmed_reads(&mut self, context: &[u8]) -> Vec<ReadToken> {
-        let current = self.round.take_if(|round| round.context == context);
-        let overdue = || self.overdue.iter().find(|it| it.context == context);
-        let count = current
-            .as_ref()
-            .or_else(overdue)
-            .map_or(0, |it| it.read_count);
-        self.take_oldest(count)
+        let Some(round) = self.rounds.iter().find(|round| round.context == context) else {
+            return Vec::new();
+        };
+        self.pacer.on_answer(round.term, round.started, self.clock);
+        self.take_oldest(round.read_count)
     }
 
     /// Abandons all read index requests. Their reads join the next one.
     pub(super) fn abandon_read_index_round(&mut self) {
-        self.round = None;
-        self.overdue.clear();
+        self.rounds.clear();
     }
 
-    /// Lets a timed-out read index request be retried, and returns the reads that arrived before `oldest`.
-    pub(super) fn expire_reads(&mut self, now: u64, oldest: u64) -> Vec<ReadToken> {
-        let timed_out = self
-            .round
-            .take_if(|it| now - it.start_tick >= ROUND_TICKS_MAX);
-        self.overdue.extend(timed_out);
+    /// Returns the reads that arrived before `oldest`.
+    pub(super) fn expire_reads(&mut self, oldest: u64) -> Vec<ReadToken> {
         let stale = self
             .waiting
             .partition_point(|&(arrived, _)| arrived < oldest);
@@ -161,16 +183,17 @@ impl PendingReads {
 
     /// Whether the read index requests cover only pending reads.
     pub(super) fn is_consistent(&self) -> bool {
-        let mut rounds = self.round.iter().chain(&self.overdue);
-        rounds.all(|round| round.read_count <= self.waiting.len())
+        self.rounds
+            .iter()
+            .all(|round| round.read_count <= self.waiting.len())
     }
 
     fn take_oldest(&mut self, count: usize) -> Vec<ReadToken> {
         // Each round counts its reads from the front of the queue, so all counts shrink with it.
-        for round in self.round.iter_mut().chain(&mut self.overdue) {
+        for round in &mut self.rounds {
             round.read_count = round.read_count.saturating_sub(count);
         }
-        self.overdue.retain(|round| round.read_count > 0);
+        self.rounds.retain(|round| round.read_count > 0);
         self.waiting
             .drain(..count)
             .map(|(_, token)| token)
@@ -215,6 +238,23 @@ mod tests {
     }
 
     #[test]
+    fn rounds_overlap_on_a_long_round_trip_and_each_confirms_only_earlier_reads() {
+        let mut reads = PendingReads::new(MemberId(1), 7);
+        let start = |reads: &mut PendingReads, token| {
+            push(reads, 0, token);
+            reads.start_read_index_round(0, Term(3)).expect("a round")
+        };
+        let measured = start(&mut reads, 1);
+        reads.set_clock(Moment(std::time::Duration::from_millis(20)));
+        assert_eq!(reads.take_confirmed_reads(&measured), [ReadToken(1)]);
+        let [first, lost, third, _] = [2, 3, 4, 5].map(|token| start(&mut reads, token));
+        assert_eq!(reads.start_read_index_round(0, Term(3)), None);
+        assert_eq!(reads.take_confirmed_reads(&first), [ReadToken(2)]);
+        assert_eq!(reads.take_confirmed_reads(&third), [3, 4].map(ReadToken));
+        assert_eq!(reads.take_confirmed_reads(&lost), []);
+    }
+
+    #[test]
     fn read_context_encodes_requester_and_term() {
         let mut reads = PendingReads::new(MemberId(1), 7);
         push(&mut reads, 0, 1);
@@ -223,7 +263,10 @@ mod tests {
             .expect("a read is pending");
         assert_eq!(
             parse_requester_and_term(&context),
-            Some((MemberId(1), Term(3)))
+            Some(FollowerTerm {
+                member: MemberId(1),
+                term: Term(3)
+            })
         );
         assert_eq!(
             parse_requester_and_term(&context[..8]),
@@ -239,7 +282,7 @@ mod tests {
         let old = reads
             .start_read_index_round(0, Term(3))
             .expect("reads are pending");
-        assert_eq!(reads.expire_reads(ROUND_TICKS_MAX, 0), []);
+        assert_eq!(reads.expire_reads(0), []);
         push(&mut reads, ROUND_TICKS_MAX, 2);
         let new = reads
             .start_read_index_round(ROUND_TICKS_MAX, Term(3))
@@ -268,7 +311,7 @@ mod tests {
         let round = reads
             .start_read_index_round(4, Term(3))
             .expect("reads are pending");
-        assert_eq!(reads.expire_reads(5, 3), [ReadToken(1)]);
+        assert_eq!(reads.expire_reads(3), [ReadToken(1)]);
         assert!(reads.is_consistent());
         assert_eq!(reads.take_confirmed_reads(&round), [ReadToken(2)]);
     }

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod command;
+mod delivery;
 mod etcd_leader;
 mod held_changes;
 mod member;

@@ -37,6 +37,11 @@ impl Core {
         self.consensus.last_entry_term()
     }
 
+    /// Whether a write to the WAL is still to finish. Apply may have shown its entries to clients already.
+    pub fn has_unwritten_log(&self) -> bool {
+        self.durable < self.submitted
+    }
+
     /// Whether a checkpoint should start now. None is taken during log replay.
     pub(super) fn checkpoint_is_due(&self, now: Moment) -> bool {
         self.may_checkpoint() && self.checkpoints.is_due(self.apply.applied_index(), now)
@@ -58,15 +63,13 @@ impl Core {
             self.on_state_job_done(done);
         }
         if self.checkpoint_is_due(now) {
-            // A start replays the WAL from the manifest's entry, and refuses a manifest whose entry the WAL lacks.
-            assert!(
-                self.apply.applied_index() <= self.status().persisted,
-                "a checkpoint must not cover an entry that is not durable in the WAL"
-            );
             let sealed = checkpoint::capture_checkpoint(&mut self.apply);
             self.checkpoints.start_checkpoint(sealed, now);
         }
-        if let Some(manifest) = self.checkpoints.take_manifest_if_segments_written() {
+        if let Some(manifest) = self
+            .checkpoints
+            .take_manifest_if_due(self.status().persisted)
+        {
             self.submit_state_job(StateJob::Manifest(Box::new(manifest)));
         }
         self.schedule_segment_merge();

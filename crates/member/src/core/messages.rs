@@ -45,6 +45,15 @@ pub enum CoreInput {
         /// The lease to renew.
         id: LeaseId,
     },
+    /// A follower's client renews a lease. Answered by [`CoreOutput::Lease`].
+    ForwardedKeepAlive {
+        /// Matches the keep-alive response to this request.
+        token: lease::LeaseRequestToken,
+        /// The lease to renew.
+        id: LeaseId,
+        /// May spare the leader its round to a quorum.
+        follower: crate::consensus::FollowerTerm,
+    },
     /// A client asks for the remaining TTL of a lease. Answered by [`CoreOutput::Lease`].
     TimeToLive {
         /// Matches the TTL response to this request.

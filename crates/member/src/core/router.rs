@@ -42,6 +42,15 @@ pub(crate) enum WalInput {
     Snapshot(consensus::SnapshotRecord),
 }
 
+impl WalInput {
+    pub(super) fn ticket(&self) -> wal::AppendTicket {
+        match self {
+            Self::Append(append) => append.ticket,
+            Self::Snapshot(record) => record.ticket,
+        }
+    }
+}
+
 impl Core {
     pub(super) fn route_consensus_output(&mut self, output: ConsensusOutput) {
         let queues = &mut self.queues;

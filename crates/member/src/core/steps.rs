@@ -1,17 +1,18 @@
 //! How [`Core`] steps each machine and passes its outputs on.
 
-use kvorum_proto::ids::{LogIndex, Moment};
+use kvorum_proto::ids::{LeaseId, LogIndex, Moment};
 use kvorum_proto::raftpb;
 
 use super::router::{self, CONFIRM_TOKENS, INSTALLED_TOKENS, WalInput};
 use super::{Core, CoreInput, CoreOutput};
 use crate::apply::{self, ApplyEffect};
 use crate::backend::BackendExport;
-use crate::consensus::{self, ReadToken, SnapshotNumber};
+use crate::consensus::{self, FollowerTerm, ReadToken, SnapshotNumber};
 use crate::lease;
 
 impl Core {
-    pub(super) fn step_consensus(&mut self) {
+    pub(super) fn step_consensus(&mut self, now: Moment) {
+        self.consensus.set_clock(now);
         let before = self.status();
         self.consensus
             .update_footprint(|| self.apply.read_view().footprint());
@@ -76,6 +77,7 @@ impl Core {
     pub(super) fn step_log(&mut self) {
         // Handle WAL appends first, so that the group commit that starts when a job is done includes them.
         while let Some(append) = self.queues.appends.pop_front() {
+            self.submitted = append.ticket();
             match append {
                 WalInput::Append(append) => self.log.append(append),
                 WalInput::Snapshot(record) => {
@@ -199,6 +201,25 @@ impl Core {
                 .lease
                 .push_back(lease::LeaseInput::ConfirmedBeforeApply { round, revoked });
         }
+    }
+
+    /// Spares a keep-alive the round to a quorum if its follower has confirmed this leader, and no committed entry that
+    /// has yet to be applied revokes the lease.
+    pub(super) fn queue_forwarded_keep_alive(
+        &mut self,
+        token: lease::LeaseRequestToken,
+        id: LeaseId,
+        follower: FollowerTerm,
+    ) {
+        let (applied, committed) = (self.apply.applied_index(), self.status().committed);
+        let entry_at = |index| self.consensus.entry(index);
+        let is_confirmed = self.consensus.is_confirmed_by(follower)
+            && (self.unapplied_revokes.between(applied, committed, entry_at))
+                .is_some_and(|revoked| !revoked.contains(&id));
+        self.queues.lease.push_back(match is_confirmed {
+            true => lease::LeaseInput::ConfirmedKeepAlive { token, id },
+            false => lease::LeaseInput::KeepAlive { token, id },
+        });
     }
 
     pub(super) fn step_lease(&mut self, now: Moment) {

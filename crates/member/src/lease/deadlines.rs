@@ -11,7 +11,8 @@
 //!
 //! A partitioned or paused leader may be deposed without knowing it. So a keep-alive first confirms
 //! leadership with a quorum, then renews the lease as of its arrival time: any newer leader was elected later
-//! and grants a full TTL from then. Likewise, revokes are appended in the leader's own term or dropped.
+//! and grants a full TTL from then. Likewise, revokes are appended in the leader's own term or dropped. A follower
+//! that forwards a keep-alive may be that quorum's other member; a newer leader was then elected after the client's call.
 //!
 //! A leader that cannot renew leases expires none. All times here are those of a `LeaseClock`, which stops
 //! once a keep-alive has waited a quarter of an election timeout for its confirmation. It stops for all leases,
@@ -153,7 +154,11 @@ impl LeaseDeadlines {
             LeaseInput::Restored(leases) => self.replace_all_leases(leases),
             LeaseInput::Promoted => self.on_became_leader(now),
             LeaseInput::Demoted => self.on_lost_leadership(),
-            LeaseInput::KeepAlive { token, id } => {
+            LeaseInput::ConfirmedKeepAlive { token, id } if self.is_renewable(now, id) => {
+                self.waiting.insert((id, token));
+                self.renew(now, id);
+            }
+            LeaseInput::KeepAlive { token, id } | LeaseInput::ConfirmedKeepAlive { token, id } => {
                 self.queue_keep_alive_for_leadership_check(now, token, id);
             }
             LeaseInput::TimeToLive { token, id } => self.respond_with_remaining_ttl(now, token, id),
@@ -446,18 +451,22 @@ impl LeaseDeadlines {
         }
     }
 
-    /// Answers the confirmed keep-alives whose outcome no unapplied entry can change. An unknown lease may be about
-    /// to be granted, so its keep-alive waits too.
-    fn renew_before_apply(&mut self, now: Moment, round: LeadershipCheckId, revoked: &[LeaseId]) {
-        let is_renewable = |lease: &LeaseTimer| {
+    /// Whether only a revoke could change the outcome of a keep-alive. An unknown lease may be about to be granted.
+    fn is_renewable(&self, now: Moment, id: LeaseId) -> bool {
+        let is_running = |lease: &LeaseTimer| {
             let checkpoint = lease.checkpoint();
             lease.expiry > now && checkpoint.remaining_seconds == 0 && !checkpoint.is_proposed
         };
+        self.is_primary && self.leases.get(&id).is_some_and(is_running)
+    }
+
+    /// Answers the confirmed keep-alives whose outcome no unapplied entry can change.
+    fn renew_before_apply(&mut self, now: Moment, round: LeadershipCheckId, revoked: &[LeaseId]) {
         let mut unconfirmed = std::mem::take(&mut self.unconfirmed);
         unconfirmed.retain(|it| {
             let is_decided = it.round <= round
                 && revoked.binary_search(&it.id).is_err()
-                && self.leases.get(&it.id).is_some_and(is_renewable);
+                && self.is_renewable(now, it.id);
             if is_decided {
                 self.handle_confirmed_keep_alive(now, *it);
             }

@@ -56,6 +56,13 @@ pub enum LeaseInput {
         /// The lease ID.
         id: LeaseId,
     },
+    /// A keep-alive for which a quorum has confirmed the leadership already. No committed entry revokes its lease.
+    ConfirmedKeepAlive {
+        /// Matches the keep-alive response to this request.
+        token: LeaseRequestToken,
+        /// The lease ID.
+        id: LeaseId,
+    },
     /// A client requests the remaining TTL.
     TimeToLive {
         /// Matches the TTL response to this request.

@@ -2,8 +2,8 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/v3_server.go`, `LeaseTimeToLive`.
 
+use crate::LeaseRequest;
 use kvorum_member::apply::RequestError;
-use kvorum_member::core::CoreInput;
 use kvorum_member::lease;
 use kvorum_proto::etcdserverpb::{LeaseTimeToLiveRequest, LeaseTimeToLiveResponse};
 use kvorum_proto::ids::LeaseId;
@@ -39,12 +39,13 @@ pub(crate) async fn local_time_to_live(
     request: &LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, RequestError> {
     let id = LeaseId(request.id);
-    let make_input = |token, id| CoreInput::TimeToLive { token, id };
     let lease::LeaseOutput::TimeToLive {
         ttl_seconds,
         granted_seconds,
         ..
-    } = member.send_lease_request_and_wait(id, make_input).await?
+    } = member
+        .send_lease_request_and_wait(id, LeaseRequest::TimeToLive)
+        .await?
     else {
         return Err(RequestError::LeaderChanged);
     };

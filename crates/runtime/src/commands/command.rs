@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_member::apply::RequestError;
-use kvorum_member::consensus::RaftStatus;
+use kvorum_member::consensus::{FollowerTerm, RaftStatus};
 use kvorum_member::core::{self, Core};
 use kvorum_member::lease;
 use kvorum_member::stop::FatalError;
@@ -49,7 +49,7 @@ pub(crate) enum CoreCommand {
     /// Renew a lease or query its remaining TTL.
     Lease {
         id: LeaseId,
-        make_input: LeaseInputFn,
+        request: LeaseRequest,
         waiter: LeaseWaiter,
     },
     /// Run a callback with read access to the state machines.
@@ -72,8 +72,34 @@ const _: () = assert!(size_of::<CoreCommand>() <= 128);
 /// A callback that reads the state machines between two steps.
 pub(crate) type InspectFn = Box<dyn FnOnce(&Core, RaftStatus) + Send>;
 
-/// Builds the state machine input for a lease request.
-pub(crate) type LeaseInputFn = fn(lease::LeaseRequestToken, LeaseId) -> core::CoreInput;
+/// What is asked of the leader about a lease.
+#[derive(Clone, Copy, Debug)]
+pub enum LeaseRequest {
+    /// Renew it.
+    KeepAlive,
+    /// Renew it for the client of this follower.
+    ForwardedKeepAlive(FollowerTerm),
+    /// Tell its remaining TTL.
+    TimeToLive,
+}
+
+impl LeaseRequest {
+    pub(crate) fn into_input(
+        self,
+        token: lease::LeaseRequestToken,
+        id: LeaseId,
+    ) -> core::CoreInput {
+        match self {
+            Self::KeepAlive => core::CoreInput::KeepAlive { token, id },
+            Self::ForwardedKeepAlive(follower) => core::CoreInput::ForwardedKeepAlive {
+                token,
+                id,
+                follower,
+            },
+            Self::TimeToLive => core::CoreInput::TimeToLive { token, id },
+        }
+    }
+}
 
 /// The kind and size of a command, which decide the thread that runs it.
 #[derive(Clone, Copy, Debug)]

@@ -9,6 +9,7 @@ mod cluster_log;
 mod condition;
 mod idle_memory;
 mod outputs;
+mod shutdown;
 mod stages;
 mod wal_jobs;
 
@@ -388,13 +389,13 @@ impl CoreThread {
             }
             CoreCommand::Lease {
                 id,
-                make_input,
+                request,
                 waiter,
             } => {
                 let token = lease::LeaseRequestToken(self.next_read_or_lease_token());
                 let replaced = self.leases.insert(token, waiter);
                 assert!(replaced.is_none(), "a lease request's token must be new");
-                self.core.input(make_input(token, id));
+                self.core.input(request.into_input(token, id));
             }
             CoreCommand::Inspect(inspect) => inspect(&self.core, self.core.status()),
             CoreCommand::Defragment(waiter) => {
@@ -680,51 +681,5 @@ impl CoreThread {
             self.published.set_stop_cause(cause);
         }
         self.stop = Some(StopReason::Fatal(reason));
-    }
-
-    fn fail_pending_requests_as_stopped(&mut self) {
-        for pending in self.waiters.drain() {
-            pending.waiter.send_error(RequestError::Stopped);
-        }
-        for waiter in self.reads.drain() {
-            waiter(Err(RequestError::Stopped));
-        }
-        for (_, waiter) in self.leases.drain() {
-            waiter.deliver_result(Err(RequestError::Stopped));
-        }
-    }
-
-    /// Fails all pending requests and waits for outstanding WAL writes.
-    pub(crate) fn shut_down(mut self, commands: &Receiver<CoreCommand>) -> StopReason {
-        self.queue.close();
-        self.fail_pending_requests_as_stopped();
-        while let Ok(command) = commands.try_recv() {
-            command.reject_as_stopped();
-        }
-        self.published.watch_handle().stop();
-        // Flush the commit index, so that the next start immediately knows which entries are committed.
-        self.core.input(core::CoreInput::Flush);
-        // The next start replays the entries and resumes a compaction, which may have minutes to go.
-        let is_needed = |machine: &MemberComponent| {
-            !matches!(
-                machine,
-                MemberComponent::Apply | MemberComponent::Compaction
-            )
-        };
-        loop {
-            let Some(machine) = self.core.ready_machines(self.clock.now()).find(is_needed) else {
-                break;
-            };
-            self.core.step(machine, self.clock.now());
-            while let Some(output) = self.core.take_output() {
-                // Only the WAL still matters. The clients have their errors, and the peers will see the connections
-                // close.
-                if let core::CoreOutput::Job(job) = output {
-                    self.wal_threads.submit_job(job);
-                }
-            }
-        }
-        self.wal_threads.join();
-        self.stop.unwrap_or(StopReason::Requested)
     }
 }

@@ -8,7 +8,7 @@ use kvorum_transport::Turn;
 use tokio::sync::oneshot;
 
 use super::MemberHandle;
-use crate::commands::command::{CoreCommand, LeaseInputFn};
+use crate::commands::command::{CoreCommand, LeaseRequest};
 use crate::commands::renewal::Renewal;
 use crate::commands::turn::pending_commands_mut;
 use crate::commands::waiters::{LeaseResult, LeaseWaiter};
@@ -24,13 +24,13 @@ impl MemberHandle {
     pub fn send_lease_request(
         &self,
         id: LeaseId,
-        make_input: LeaseInputFn,
+        request: LeaseRequest,
         callback: impl FnOnce(LeaseResult) + Send + 'static,
     ) {
         let callback = LeaseWaiter::Callback(Box::new(callback));
         self.0.queue.send(CoreCommand::Lease {
             id,
-            make_input,
+            request,
             waiter: callback,
         });
     }
@@ -40,12 +40,12 @@ impl MemberHandle {
         &self,
         turn: &mut Turn,
         id: LeaseId,
-        make_input: LeaseInputFn,
+        request: LeaseRequest,
         waiter: LeaseWaiter,
     ) {
         pending_commands_mut(turn).push(CoreCommand::Lease {
             id,
-            make_input,
+            request,
             waiter,
         });
     }
@@ -69,10 +69,10 @@ impl MemberHandle {
     pub(crate) async fn send_lease_request_and_wait(
         &self,
         id: LeaseId,
-        make_input: LeaseInputFn,
+        request: LeaseRequest,
     ) -> Result<lease::LeaseOutput, RequestError> {
         let (sender, receiver) = oneshot::channel();
-        self.send_lease_request(id, make_input, move |response| _ = sender.send(response));
+        self.send_lease_request(id, request, move |response| _ = sender.send(response));
         receiver.await.unwrap_or(Err(RequestError::Stopped))
     }
 

@@ -4,14 +4,16 @@
 
 use std::io;
 
+use kvorum_member::consensus::FollowerTerm;
 use kvorum_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use kvorum_proto::ids::LeaseId;
+use kvorum_proto::ids::{LeaseId, MemberId, Term};
 use kvorum_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 use prost::Message as _;
 
 use super::{PeerRequest, PeerResponse};
+use crate::LeaseRequest;
 
 /// Renews many leases at once. Only Kvorum members serve it.
 pub(crate) const BATCH_PATH: &str = "/kvorum/leases";
@@ -28,6 +30,20 @@ const UNDECIDED: i64 = -1;
 pub(crate) struct KeepAliveBatch {
     #[prost(sfixed64, repeated, tag = "1")]
     pub(crate) ids: Vec<i64>,
+    /// The sender, and its term after the keep-alives had reached it; see [`FollowerTerm`]. No leader has the term 0.
+    #[prost(fixed64, tag = "2")]
+    member: u64,
+    #[prost(uint64, tag = "3")]
+    term: u64,
+}
+
+impl KeepAliveBatch {
+    pub(crate) fn request(&self) -> LeaseRequest {
+        LeaseRequest::ForwardedKeepAlive(FollowerTerm {
+            member: MemberId(self.member),
+            term: Term(self.term),
+        })
+    }
 }
 
 #[derive(prost::Message)]
@@ -44,9 +60,12 @@ impl KeepAliveBatchResponse {
     }
 }
 
-pub(crate) fn batch_request(ids: &[LeaseId]) -> PeerRequest {
-    let ids = ids.iter().map(|id| id.0).collect();
-    PeerRequest::post(BATCH_PATH).with_protobuf(&KeepAliveBatch { ids })
+pub(crate) fn batch_request(ids: &[LeaseId], sender: FollowerTerm) -> PeerRequest {
+    PeerRequest::post(BATCH_PATH).with_protobuf(&KeepAliveBatch {
+        ids: ids.iter().map(|id| id.0).collect(),
+        member: sender.member.0,
+        term: sender.term.0,
+    })
 }
 
 /// Returns each lease's TTL if that is decided, or `None` if the leader lacks the route.

@@ -17,11 +17,13 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval, sleep}
 
 use super::commit_notices::CommitNoticeHolder;
 use super::wire::{RaftStreamEncoder, StreamKind};
+use kvorum_member::consensus::MESSAGES_IN_FLIGHT_MAX;
 use kvorum_metrics::Counter;
 use kvorum_transport::{BodyChunkSource, ConnectionFlusher};
 
-/// Maximum number of queued messages per stream. Source: etcd v3.7.1 `rafthttp/peer.go`, `streamBufSize`.
-const QUEUED_MESSAGES_MAX: usize = 4096;
+/// Maximum number of queued messages per stream. All appends in flight must fit, each with the notice of its commit,
+/// because Raft sends them all again after one is dropped.
+const QUEUED_MESSAGES_MAX: usize = 2 * MESSAGES_IN_FLIGHT_MAX + 1024;
 
 /// The default limit on the bytes of log entries queued per stream.
 pub const OUTBOX_BYTES_MAX: usize = 64 * 1024 * 1024;

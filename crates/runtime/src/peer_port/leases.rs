@@ -3,19 +3,18 @@
 //! Source: etcd v3.7.1 `server/lease/leasehttp/http.go`.
 
 use kvorum_member::apply::RequestError;
-use kvorum_member::core::CoreInput;
 use kvorum_member::lease;
 use kvorum_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader};
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::leasepb::{LeaseInternalRequest, LeaseInternalResponse};
 
 use super::{Answer, protobuf_response};
-use crate::MemberHandle;
 use crate::cluster::keep_alives::renew_as_leader;
 use crate::cluster::lease_forwarding::local_time_to_live;
 use crate::peer::leases::{
     BATCH_LEASES_MAX, KeepAliveBatch, KeepAliveBatchResponse, LEASE_NOT_FOUND,
 };
+use crate::{LeaseRequest, MemberHandle};
 use kvorum_transport::http_responses;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse, ReadBodyError};
 
@@ -48,8 +47,10 @@ pub(super) async fn handle_keep_alive(
 ) -> Answer {
     let decoded: LeaseKeepAliveRequest = decode_lease_request(request, body).await?;
     let id = LeaseId(decoded.id);
-    let make_input = |token, id| CoreInput::KeepAlive { token, id };
-    match member.send_lease_request_and_wait(id, make_input).await {
+    match member
+        .send_lease_request_and_wait(id, LeaseRequest::KeepAlive)
+        .await
+    {
         // A TTL of 0 means that the lease does not exist. On this route, that is reported as a 404
         // with etcd's text.
         Ok(lease::LeaseOutput::KeptAlive { ttl_seconds: 0, .. }) => {
@@ -74,8 +75,9 @@ pub(super) async fn handle_keep_alive_batch(
     body: HttpBody,
 ) -> Answer {
     let batch: KeepAliveBatch = decode_lease_request(request, body).await?;
+    let request = batch.request();
     let ids: Vec<LeaseId> = batch.ids.into_iter().map(LeaseId).collect();
-    let Some(ttls) = renew_as_leader(member, &ids).await else {
+    let Some(ttls) = renew_as_leader(member, &ids, request).await else {
         return Err(http_responses::error(400, "not a primary lessor"));
     };
     // `None` sorts below any `Some`, so neither undecided nor missing leases are counted.

@@ -2,7 +2,7 @@
 
 use kvorum_member::apply::StateDigest;
 use kvorum_member::consensus::{Leadership, RaftRole};
-use kvorum_proto::ids::{LogIndex, MemberId, Term};
+use kvorum_proto::ids::{LogIndex, MemberId, Moment, Term};
 use kvorum_proto::raftpb::Entry;
 use std::collections::BTreeMap;
 
@@ -20,6 +20,7 @@ pub(super) struct AgreedState {
     entries: Vec<Entry>,
     digests: BTreeMap<LogIndex, StateDigest>,
     leaders: BTreeMap<Term, MemberId>,
+    elected_at: BTreeMap<Term, Moment>,
     /// The newest published revision when the leader of a term was elected.
     published: BTreeMap<Term, i64>,
 }
@@ -109,6 +110,23 @@ impl Simulation {
         self.agreed.leaders.keys().next_back().copied() > term
     }
 
+    /// A leader may answer a keep-alive after it was deposed, but not one that was sent after that.
+    pub(super) fn check_renewing_leader(&mut self, node_index: NodeIndex, token: u64) {
+        let Some(process) = &self.nodes[node_index].process else {
+            return;
+        };
+        let term = process.core.status().leadership.term;
+        let later = self.agreed.elected_at.range(Term(term.0 + 1)..);
+        if let Some(deposed_at) = later.map(|(_, at)| *at).min()
+            && let Some(&operation) = process.pending_by_token.get(&token)
+            && deposed_at < self.history.operations[operation].invoked
+        {
+            let details =
+                format!("member {node_index} has answered request {operation} in {term:?}");
+            self.report_violation("a deposed leader must not renew a lease", details);
+        }
+    }
+
     pub(super) fn record_and_check_new_leader(
         &mut self,
         node_index: NodeIndex,
@@ -134,6 +152,7 @@ impl Simulation {
                 let newest = self.history.published.last_key_value();
                 let newest = newest.map_or(1, |(revision, _)| *revision);
                 self.agreed.published.insert(leadership.term, newest);
+                self.agreed.elected_at.insert(leadership.term, self.now);
                 self.count_event("leaders elected");
             }
         }

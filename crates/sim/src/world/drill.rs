@@ -54,6 +54,8 @@ pub enum FaultDrill {
     Replicas,
     /// A short run in which a member is down while others join and leave; see `absences`.
     Absences,
+    /// A short run in which a disk stalls, and the power fails before it has caught up; see `stalls`.
+    Stalls,
     /// A run of its own kind, in which an operator makes mistakes; see `mistakes`.
     Mistakes,
     /// Another of its own kind, on retention and the backup's age; see `backups`.
@@ -79,6 +81,7 @@ impl FaultDrill {
         FaultDrill::Recoveries,
         FaultDrill::Replicas,
         FaultDrill::Absences,
+        FaultDrill::Stalls,
         FaultDrill::Mistakes,
         FaultDrill::Backups,
         FaultDrill::Priorities,
@@ -106,6 +109,7 @@ impl FaultDrill {
             FaultDrill::Recoveries => "recoveries",
             FaultDrill::Replicas => "replicas",
             FaultDrill::Absences => "absences",
+            FaultDrill::Stalls => "stalls",
             FaultDrill::Mistakes => "mistakes",
             FaultDrill::Backups => "backups",
             FaultDrill::Priorities => "priorities",
@@ -184,6 +188,7 @@ impl Simulation {
             ) => {}
             Some(FaultDrill::Comebacks) => self.advance_comeback_drill(),
             Some(FaultDrill::Replicas) => self.run_replicas_drill_step(),
+            Some(FaultDrill::Stalls) => self.stall_disk_and_cut_power(),
             Some(
                 FaultDrill::Elections
                 | FaultDrill::Liveness

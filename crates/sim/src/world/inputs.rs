@@ -17,7 +17,7 @@ macro_rules! core_inputs {
 }
 
 core_inputs! {
-    Tick, LogRead, Propose, ProposeConfChange, Read, JobDone, StateDone, KeepAlive, TimeToLive, Message, Snapshot, Unreachable,
+    Tick, LogRead, Propose, ProposeConfChange, Read, JobDone, StateDone, KeepAlive, ForwardedKeepAlive, TimeToLive, Message, Snapshot, Unreachable,
     NotForwarded, Blocked, SnapshotSent, PeerDisconnected, Removed, AdvanceElection, TransferLeader, Defragment,
     Checkpoint, LowDiskSpace, Shortage, NoRoomForSnapshot, PeerShortage, Flush, Compared, Joining, PeerRecord, History,
 }

@@ -17,7 +17,7 @@ use super::node::NodeIndex;
 use super::traffic::REQUEST_TIMEOUT;
 use super::{FaultDrill, OperationId, Simulation};
 use crate::checkers::Violation;
-use crate::history::ClientRequest;
+use crate::history::{ClientRequest, KeySpan};
 use crate::workload::WorkloadKind;
 
 /// No workload uses this ID.
@@ -29,6 +29,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 const FAULT_LENGTH: Duration = Duration::from_secs(5);
 /// Between one and two disk timeouts.
 const HICCUP: Duration = Duration::from_millis(850);
+/// Shorter than the disk timeout, and longer than a write and a read of this drill.
+const STALL: Duration = Duration::from_millis(350);
 const SLOW_CHUNK_GAP_MICROS: (u64, u64) = (200_000, 400_000);
 const SECOND: Duration = Duration::from_secs(1);
 const HANDOVER_MAX: Duration = Duration::from_millis(1_500);
@@ -102,7 +104,7 @@ impl LivenessDrill<'_> {
         self.next_renewal = Some(self.world.now);
         while self.world.now < end {
             self.await_healthy_cluster()?;
-            match self.world.fault_rng.below(11) {
+            match self.world.fault_rng.below(12) {
                 0 => self.hang_one_disk(self.leader),
                 1 => self.hang_one_disk(self.follower(1)),
                 2 => self.hang_all_disks(),
@@ -113,6 +115,7 @@ impl LivenessDrill<'_> {
                 7 => self.outvote_leader(),
                 8 => self.saturate_leader(),
                 9 => self.hang_disks_of_followers(),
+                10 => self.stall_each_disk_briefly(),
                 _ => self.isolate_follower(),
             }?;
             self.world.count_event("liveness faults survived");
@@ -131,6 +134,35 @@ impl LivenessDrill<'_> {
             },
         )?;
         self.run_for(FAULT_LENGTH)
+    }
+
+    fn stall_each_disk_briefly(&mut self) -> Verdict {
+        // With the tiny limits of other seeds, even a short stall reaches one.
+        let config = &self.world.config;
+        if config.state.segment_bytes.min(config.in_flight_bytes_max()) < 20 << 10 {
+            return Ok(());
+        }
+        for member in 0..self.world.nodes.len() {
+            let end = self.world.now + STALL;
+            self.hang_disk(member, STALL);
+            let read = ClientRequest::Range {
+                keys: KeySpan::all_keys(),
+                revision: 0,
+                serializable: false,
+                limit: 1,
+            };
+            // These calls come from the lease holder, which waits for one response at a time.
+            let renewal = self.next_renewal.take();
+            let is_served = self.put(member)? && self.call(member, read)?;
+            self.next_renewal = renewal;
+            self.require(
+                "a short stall of one disk must not hold up requests",
+                is_served && self.world.now < end,
+            )?;
+            self.world.count_event("requests served during a stall");
+            self.expect_nobody_steps_aside(2 * STALL)?;
+        }
+        Ok(())
     }
 
     /// The leader's disk stalls a little earlier, so that the others may commit an entry without it.

@@ -120,6 +120,7 @@ impl Simulation {
         });
         self.check_warnings(Some(node_index));
         self.handle_core_outputs(node_index);
+        self.check_distance_from_disk(node_index);
         self.handle_watch_outputs(node_index);
         self.start_serving_if_ready(node_index);
     }
@@ -393,6 +394,7 @@ impl Simulation {
             lease::LeaseOutput::KeptAlive {
                 token, ttl_seconds, ..
             } => {
+                self.check_renewing_leader(node_index, token.0);
                 self.respond_by_token(
                     node_index,
                     token.0,
@@ -487,7 +489,7 @@ impl Simulation {
         }
         delay += match jobs.waiting.front() {
             Some(DiskJob::State(_)) => node.disk_hung_until.max(node.data_disk_hung_until),
-            _ => node.disk_hung_until,
+            _ => node.disk_hung_until.max(node.wal_disk_hung_until),
         }
         .since(self.now);
         if self.hanging_job == Some(self.jobs) {

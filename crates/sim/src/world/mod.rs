@@ -40,6 +40,7 @@ mod run_config;
 mod saved_changes;
 mod shipping;
 mod shortages;
+mod stalls;
 mod times;
 mod traffic;
 mod transfer;
@@ -167,7 +168,8 @@ enum SimEvent {
     RequestArrives {
         boot: u64,
         operation: OperationId,
-        forwarded: bool,
+        /// The follower that has passed the request on, if any.
+        forwarded: Option<kvorum_member::consensus::FollowerTerm>,
     },
     /// A member serves a read whose read index is confirmed.
     Read {

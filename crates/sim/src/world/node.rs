@@ -38,6 +38,8 @@ pub(super) struct SimNode {
     pub(super) disk_hung_until: Moment,
     /// No job on the segments or the manifest starts before this time, while the WAL has a disk of its own.
     pub(super) data_disk_hung_until: Moment,
+    /// No job on the WAL starts before this time, while the data disk works.
+    pub(super) wal_disk_hung_until: Moment,
     /// When a fault last held up the member or its messages.
     pub(super) troubled_until: Moment,
     /// Whether the disk has ever been nearly full, so that the WAL may have dropped files that a follower needs.
@@ -70,6 +72,7 @@ impl SimNode {
             stalled_until: Moment::default(),
             disk_hung_until: Moment::default(),
             data_disk_hung_until: Moment::default(),
+            wal_disk_hung_until: Moment::default(),
             troubled_until: Moment::default(),
             was_low_on_space: false,
             limit: None,

@@ -242,7 +242,7 @@ impl MemberProcess {
         config.snapshot_count = start.mix.snapshot_count;
         config.catch_up_entries = start.mix.catch_up_entries;
         config.catch_up_bytes_max = start.mix.catch_up_bytes_max;
-        config.in_flight_bytes_max = (start.mix.catch_up_bytes_max / 8).max(4096);
+        config.in_flight_bytes_max = start.mix.in_flight_bytes_max();
         config.keeps_log_for_absent = start.mix.keeps_log_for_absent;
         config.unapplied_bytes_max = start.mix.unapplied_bytes_max;
         config.apply_credit_bytes = start.mix.apply_credit_bytes;

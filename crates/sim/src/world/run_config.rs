@@ -170,6 +170,9 @@ impl RunConfig {
         if options.drill == Some(FaultDrill::Replicas) && !options.no_drill {
             return Self::for_replicas_drill(random, options);
         }
+        if options.drill == Some(FaultDrill::Stalls) && !options.no_drill {
+            return Self::for_stalls_drill(random, options);
+        }
         if options.drill == Some(FaultDrill::Absences) && !options.no_drill {
             return Self::for_absences_drill(random, options);
         }
@@ -218,6 +221,27 @@ impl RunConfig {
             config.state.segment_bytes = 200;
         }
         config
+    }
+
+    /// The bytes that a follower may leave unacknowledged, and by which apply may be ahead of the WAL.
+    pub(super) fn in_flight_bytes_max(&self) -> u64 {
+        (self.catch_up_bytes_max / 8).max(4096)
+    }
+
+    fn for_stalls_drill(random: &mut SimRng, options: &RunOptions) -> Self {
+        let options = RunOptions {
+            length: options.length.min(Duration::from_secs(20)),
+            // On a fast network and fast disks, a member gets far ahead within one stall.
+            intensity: options.intensity.or(Some(FaultIntensity::Quiet)),
+            members: options.members.or(Some(*random.pick(&[2, 3, 3, 3, 4, 5]))),
+            ..options.clone()
+        };
+        Self {
+            drill: options.drill,
+            think_micros: (1_000, 50_000),
+            down_millis: (1, 300),
+            ..Self::with_random_faults(random, &options)
+        }
     }
 
     fn for_replicas_drill(random: &mut SimRng, options: &RunOptions) -> Self {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_member::apply::{ApplyResponse, RequestError};
 use kvorum_member::check;
 use kvorum_member::condition::{Condition, Refusal, Role, Subject};
-use kvorum_member::consensus::{Proposal, RaftRole, ReadToken};
+use kvorum_member::consensus::{FollowerTerm, Proposal, RaftRole, ReadToken};
 use kvorum_member::core::CoreInput;
 use kvorum_member::lease;
 use kvorum_mvcc::watch::{self, MessagesAndBytes, StreamId};
@@ -128,14 +128,19 @@ impl Simulation {
             SimEvent::RequestArrives {
                 boot,
                 operation,
-                forwarded: false,
+                forwarded: None,
             },
         );
         self.schedule(REQUEST_TIMEOUT, SimEvent::RequestTimeout { operation });
         operation
     }
 
-    pub(super) fn handle_request(&mut self, boot: u64, operation: OperationId, forwarded: bool) {
+    pub(super) fn handle_request(
+        &mut self,
+        boot: u64,
+        operation: OperationId,
+        forwarded: Option<FollowerTerm>,
+    ) {
         let request = self.history.operations[operation].request.clone();
         let Some(node_index) = self.node_index_by_boot(boot) else {
             return self.abandon_request(operation);
@@ -146,13 +151,13 @@ impl Simulation {
             } => Subject::OwnCopy,
             _ => Subject::Data,
         };
-        if !forwarded
+        if forwarded.is_none()
             && let Err(refusal) = self.admit_call(node_index, subject, "requests to replicas")
         {
             return self
                 .send_response(operation, Err(RefusalReason::Other(format!("{refusal:?}"))));
         }
-        if !forwarded
+        if forwarded.is_none()
             && matches!(
                 request,
                 ClientRequest::KeepAlive { .. } | ClientRequest::TimeToLive { .. }
@@ -182,9 +187,14 @@ impl Simulation {
             ClientRequest::KeepAlive { lease } => {
                 let token = process.next_token();
                 process.pending_by_token.insert(token, operation);
-                process.input(CoreInput::KeepAlive {
-                    token: lease::LeaseRequestToken(token),
-                    id: LeaseId(*lease),
+                let (token, id) = (lease::LeaseRequestToken(token), LeaseId(*lease));
+                process.input(match forwarded {
+                    Some(follower) => CoreInput::ForwardedKeepAlive {
+                        token,
+                        id,
+                        follower,
+                    },
+                    None => CoreInput::KeepAlive { token, id },
                 });
             }
             ClientRequest::TimeToLive { lease } => {
@@ -206,8 +216,12 @@ impl Simulation {
 
     fn forward_to_leader(&mut self, node_index: NodeIndex, operation: OperationId) {
         let known = self.nodes[node_index].process.as_ref();
-        let leader = known.map(|process| process.core.status().leadership.leader);
-        let to = leader.and_then(|leader| self.node_index_by_id(leader));
+        let known = known.map_or_default(|process| process.core.status().leadership);
+        let follower = FollowerTerm {
+            member: self.nodes[node_index].id,
+            term: known.term,
+        };
+        let to = self.node_index_by_id(known.leader);
         let reached = to.filter(|to| self.is_connected(node_index, *to));
         match reached.and_then(|to| self.boot_if_serving(to)) {
             Some(boot) => {
@@ -218,7 +232,7 @@ impl Simulation {
                     SimEvent::RequestArrives {
                         boot,
                         operation,
-                        forwarded: true,
+                        forwarded: Some(follower),
                     },
                 );
             }

@@ -24,4 +24,5 @@ mod rescue;
 mod saved_changes;
 mod shared_state;
 mod snapshots;
+mod stalled_disks;
 mod warnings;

@@ -51,7 +51,7 @@ impl Consensus {
         // The clients of these reads and proposals have timed out. A proposal that was appended now would take effect
         // long after its error.
         let oldest = self.now.saturating_sub(self.config.request_timeout_ticks);
-        for token in self.reads.expire_reads(self.now, oldest) {
+        for token in self.reads.expire_reads(oldest) {
             let reason = RejectReason::NoLeader;
             (self.outputs).push_back(ConsensusOutput::ReadRefused { token, reason });
         }
@@ -104,8 +104,8 @@ impl Consensus {
         self.queue_proposal_unless_overloaded(PENDING_APPLY_ENTRIES_MAX, proposer, entry, None);
     }
 
-    /// Rejects the proposal if more than `entries_max` entries wait for apply. Unpersisted entries do not
-    /// count, so a follower with a slow disk is not treated as overloaded.
+    /// Rejects the proposal if more than `entries_max` entries wait for apply. Those that wait for the disk
+    /// do not count, so a follower with a slow disk is not treated as overloaded.
     fn queue_proposal_unless_overloaded(
         &mut self,
         entries_max: u64,
@@ -119,8 +119,7 @@ impl Consensus {
             needs_handover: self.is_own_removal(&entry),
             entry,
         };
-        let log = &self.node.raft.raft_log;
-        let behind = log.committed.min(log.persisted).saturating_sub(log.applied) > entries_max;
+        let behind = self.apply_backlog_entries() > entries_max;
         let full = self.queued.len() >= HELD_PROPOSALS_MAX || self.queued_bytes >= HELD_BYTES_MAX;
         // While proposals can be submitted, the next poll empties the queue, so its limits apply only while they
         // cannot.
@@ -148,21 +147,6 @@ impl Consensus {
             self.delivered = index;
             self.outputs.push_back(ConsensusOutput::Install(index));
         }
-    }
-
-    pub(super) fn on_applied(&mut self, index: LogIndex) {
-        if index.0 <= self.node.raft.raft_log.applied {
-            // Apply reports the same index again if a slice has completed no entry.
-            return;
-        }
-        assert!(
-            index <= self.delivered,
-            "the applied index is beyond the last entry that raft handed over for applying"
-        );
-        self.node.advance_apply_to(index.0);
-        self.commit_queue.on_applied(index);
-        self.node.mut_store().set_applied(index.0);
-        self.trim_log();
     }
 
     pub(super) fn on_conf_change_applied(&mut self, index: LogIndex, change: &raftpb::ConfChange) {

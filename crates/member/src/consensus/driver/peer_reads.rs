@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kvorum_proto::ids::{MemberId, Term};
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::super::{convert, reads};
+use super::super::{FollowerTerm, convert, reads};
 use super::{Consensus, to_send_output};
 
 #[derive(Debug, Default)]
@@ -58,12 +57,18 @@ impl Consensus {
         }
     }
 
-    /// Whether a follower's read index request can skip the heartbeat round: it proves that the follower is
-    /// still in this term, and the two form a quorum. See the `reads` module.
     fn read_request_proves_quorum(&self, request: &Message) -> bool {
-        let requester = reads::parse_requester_and_term(&request.entries[0].data);
-        requester == Some((MemberId(request.from), Term(self.node.raft.term)))
-            && self.is_quorum([self.config.member.0, request.from])
+        reads::parse_requester_and_term(&request.entries[0].data)
+            .is_some_and(|it| it.member.0 == request.from && self.is_confirmed_by(it))
+    }
+
+    /// Whether a follower's request can skip the heartbeat round: the follower is still in this leader's term, and the
+    /// two form a quorum. The commit index is then a read index. See the `reads` module.
+    pub(crate) fn is_confirmed_by(&self, follower: FollowerTerm) -> bool {
+        self.is_leader()
+            && self.node.raft.commit_to_current_term()
+            && follower.term.0 == self.node.raft.term
+            && self.is_quorum([self.config.member.0, follower.member.0])
     }
 
     fn respond_with_read_index(&mut self, mut request: Message) {

@@ -11,7 +11,7 @@ use super::super::refusals::{self, Proposer};
 use super::super::retention::LogRetention;
 use super::super::{ConsensusOutput, RejectReason, SnapshotRecord, convert};
 use super::peer_reads::restore_read_contexts;
-use super::{Consensus, READIES_PER_CREDIT, to_send_output};
+use super::{Consensus, to_send_output};
 
 impl Consensus {
     /// Ends startup once the log is replayed. A single voter then campaigns without waiting for a timeout.
@@ -135,22 +135,11 @@ impl Consensus {
 
     /// Returns whether the `Ready` contained anything besides committed entries.
     pub(super) fn process_ready(&mut self) -> bool {
-        // While apply is behind, raft-rs hands over as little as it can, so that the backlog is not copied into the
-        // queue.
-        let credit = if self.commit_queue.has_apply_backlog() {
-            0
-        } else {
-            self.config.apply_credit_bytes / READIES_PER_CREDIT
-        };
+        let credit = self.ready_credit_bytes();
         self.node.raft.set_max_committed_size_per_ready(credit);
         let mut ready = self.node.ready();
         self.report_leadership_change();
-        let committed = ready.take_committed_entries();
-        if let Some(last) = committed.last() {
-            self.delivered = LogIndex(last.index);
-        }
-        self.commit_queue
-            .push(committed.into_iter().map(convert::entry_to_wire));
+        self.deliver_durable_entries(ready.take_committed_entries());
         let snapshot = self.start_snapshot_install(&ready);
         let mut progress = self.append_to_wal(&mut ready);
         if let Some(index) = snapshot {

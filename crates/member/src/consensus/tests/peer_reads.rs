@@ -1,8 +1,9 @@
 //! Read index requests that need a round of heartbeats, such as etcd's.
 
+use kvorum_proto::ids::{MemberId, Term};
 use kvorum_proto::raftpb::{Entry, Message, MessageType};
 
-use super::super::{ConsensusInput, ConsensusOutput, ReadToken};
+use super::super::{ConsensusInput, ConsensusOutput, FollowerTerm, ReadToken};
 use super::cluster::RaftTestCluster;
 use super::member::config;
 use super::outgoing::{led_cluster, to_leader};
@@ -44,4 +45,28 @@ fn late_heartbeat_response_does_not_confirm_a_repeated_request() {
     assert!(!is_confirmed(&cluster));
     cluster.run_until_idle();
     assert!(is_confirmed(&cluster));
+}
+
+#[test]
+fn follower_confirms_only_its_own_leader_and_only_if_the_two_are_a_quorum() {
+    // The voters, the member that is asked, and the sender with its term. Member 1 leads in term 2.
+    for (voters, asked, member, term, is_confirmed) in [
+        (3, 0, 2, 2, true),
+        (2, 0, 2, 2, true),
+        (4, 0, 2, 2, false),
+        (3, 0, 2, 1, false),
+        (3, 0, 2, 3, false),
+        (3, 0, 1, 2, false),
+        (3, 0, 9, 2, false),
+        (3, 0, 0, 0, false),
+        (3, 2, 2, 2, false),
+    ] {
+        let follower = FollowerTerm {
+            member: MemberId(member),
+            term: Term(term),
+        };
+        let consensus = &led_cluster(voters, config).members[asked].consensus;
+        let verdict = consensus.is_confirmed_by(follower);
+        assert_eq!(verdict, is_confirmed, "{voters} voters, {follower:?}");
+    }
 }

@@ -1,0 +1,33 @@
+//! Runs the drill in which the power fails during a stall. `cargo xtask sim --drill stalls` runs more seeds.
+
+use std::time::Duration;
+
+use kvorum_sim::run_with_options;
+use kvorum_sim::world::{FaultDrill, RunOptions};
+
+/// Returns how often `event` has happened in these seeds, none of which may fail.
+fn count_in_drill(drill: FaultDrill, seeds: u64, seconds: u64, event: &str) -> u64 {
+    let options = RunOptions {
+        length: Duration::from_secs(seconds),
+        drill: Some(drill),
+        ..RunOptions::default()
+    };
+    let count = |seed| {
+        let report = run_with_options(seed, &options, false);
+        assert_eq!(report.violations, [], "seed {seed}");
+        report.counts.get(event).copied().unwrap_or(0)
+    };
+    (0..seeds).map(count).sum()
+}
+
+#[test]
+fn what_a_member_shows_ahead_of_its_disk_survives_power_failures() {
+    let event = "steps with entries applied ahead of the WAL";
+    assert!(count_in_drill(FaultDrill::Stalls, 10, 10, event) > 1_000);
+}
+
+#[test]
+fn short_stall_of_one_disk_holds_up_no_request() {
+    let event = "requests served during a stall";
+    assert!(count_in_drill(FaultDrill::Liveness, 12, 60, event) > 0);
+}
