@@ -6,16 +6,19 @@
 //!
 //! - Below twice [`SpaceRequirements::free`] the disk is *tight*: the member takes a checkpoint and removes WAL files
 //!   kept only for operators. Clients are unaffected.
-//! - Below [`SpaceRequirements::free`] it is *low*: the member releases the reserve, and reports a [`Shortage`] to
+//! - Below [`SpaceRequirements::free`] it is *short*: the member releases the reserve. That minimum allows for writes at
+//!   full speed between two polls, so for as long as they are light (see [`WriteLoad`]), the member goes on as usual.
+//! - Under heavy writes, or once little more than the reserve is left, it is *low*: the member reports a [`Shortage`] to
 //!   consensus, which decides whether it steps aside or writes stop. Deletes, compactions and checkpoints continue.
 //! - Once the minimum and the reserve both fit again, the reserve is reallocated and the shortage is over.
 //!
-//! The last two thresholds are far enough apart that releasing the reserve does not look like a recovery.
+//! The thresholds are far enough apart that releasing the reserve does not look like a recovery.
 //!
-//! A lack of inodes counts as low once a file could not be created. A project quota looks like a small disk,
+//! A lack of inodes counts as low once a file could not be created, and cannot wait much longer. A project quota looks like a small disk,
 //! and so does any other once [`HiddenQuota`] has found it.
 
 mod hidden_quota;
+mod write_load;
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ use kvorum_storage::vfs;
 
 use crate::consensus::Shortage;
 pub use hidden_quota::HiddenQuota;
+pub use write_load::WriteLoad;
 
 /// The maximum disk space reserve: enough for the next WAL file, the unwritten runs and a segment merge.
 pub const RESERVE_BYTES: u64 = 256 << 20;
@@ -43,6 +47,8 @@ const FREE_DIVISOR: u64 = 4;
 const KEPT_DIVISOR: u64 = 2;
 /// Of that part, one in this many is left even by a snapshot, and when the cluster depends on the member.
 const LAST_KEPT_DIVISOR: u64 = 3;
+/// Light writes leave the reserve, and one part in this many of the minimum, for the burst that may end them.
+const LIGHT_LOAD_DIVISOR: u64 = 6;
 /// Polling interval for a nearly full disk. A member cannot use up the minimum free space in this time.
 pub const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// Polling interval for a disk with plenty of free space.
@@ -87,6 +93,8 @@ pub struct SpaceRequirements {
     pub reserve_bytes: u64,
     /// The minimum free space, in addition to the reserve.
     pub free: FreeBytesAndInodes,
+    /// Whether the recent writes are so light that they may use most of that minimum.
+    pub is_load_light: bool,
 }
 
 impl SpaceRequirements {
@@ -115,6 +123,7 @@ impl SpaceRequirements {
                 bytes: free_bytes_min(disk.bytes),
                 files: FREE_FILES_MIN.min(disk.files / FREE_DIVISOR),
             },
+            is_load_light: false,
         }
     }
 
@@ -170,6 +179,15 @@ impl SpaceRequirements {
     #[must_use]
     pub fn is_nearly_filling(self, free_bytes: u64, total_bytes: u64, stored_bytes: u64) -> bool {
         self.is_filling(free_bytes, total_bytes / 2 * 3, stored_bytes / 2 * 3)
+    }
+
+    /// Whether a short disk, whose reserve counts as `free`, can go on taking the present load.
+    fn lets_writes_go_on(self, free: FreeBytesAndInodes) -> bool {
+        let least = FreeBytesAndInodes {
+            bytes: self.reserve_bytes + self.free.bytes / LIGHT_LOAD_DIVISOR,
+            ..self.free
+        };
+        self.is_load_light && free.is_at_least(least)
     }
 
     fn is_tight(self, free: FreeBytesAndInodes) -> bool {
@@ -238,11 +256,12 @@ pub enum ReserveAction {
 
 /// Tracks free space and manages the reserve; see the module documentation.
 ///
-/// Invariant: there is no reserve while the disk is low.
+/// Invariant: there is no reserve while the disk is short, and a low disk is short.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpaceTracker {
     /// The size of the disk space reserve; 1 if an earlier run left one of unknown size.
     reserve_bytes: Option<u64>,
+    is_short: bool,
     is_low: bool,
     /// Peak free bytes since the last cleanup; `None` unless the disk is tight.
     free_since_cleaning: Option<u64>,
@@ -264,10 +283,16 @@ impl DiskSpaceTracker {
         self.is_low
     }
 
+    /// Whether the disk has fallen below its minimum, and has had no room for the reserve since.
+    #[must_use]
+    pub fn is_short(self) -> bool {
+        self.is_short
+    }
+
     /// Whether the disk is full enough that optional files should be removed.
     #[must_use]
     pub fn is_tight(self) -> bool {
-        self.is_low || self.free_since_cleaning.is_some()
+        self.is_short || self.free_since_cleaning.is_some()
     }
 
     /// The size of the disk space reserve, in bytes.
@@ -282,8 +307,18 @@ impl DiskSpaceTracker {
         free: FreeBytesAndInodes,
         needs: SpaceRequirements,
     ) -> Option<ReserveAction> {
-        if !free.is_at_least(needs.free) {
-            self.is_low = true;
+        let is_below_minimum = !free.is_at_least(needs.free);
+        self.is_short |= is_below_minimum;
+        // A reserve from an earlier run has an unknown size. If that guess is too high, the next measurement shows it.
+        let released = FreeBytesAndInodes {
+            bytes: free
+                .bytes
+                .saturating_add(self.reserve_bytes.map_or(0, |_| needs.reserve_bytes)),
+            ..free
+        };
+        // A member stays low until it has recovered, or it would come and go with each burst.
+        self.is_low |= self.is_short && !needs.lets_writes_go_on(released);
+        if is_below_minimum {
             return self.reserve_bytes.take().map(|_| ReserveAction::Release);
         }
         let held = self.reserve_bytes.unwrap_or(0);
@@ -305,6 +340,7 @@ impl DiskSpaceTracker {
     /// because the member could have used the space that the reserve wanted.
     pub fn on_reserve_result(&mut self, bytes: Option<u64>) {
         self.reserve_bytes = bytes;
+        self.is_short &= bytes.is_none();
         self.is_low &= bytes.is_none();
     }
 
@@ -335,6 +371,7 @@ mod tests {
             bytes: 96 * MIB,
             files: 64,
         },
+        is_load_light: false,
     };
 
     fn free_mebibytes(mebibytes: u64) -> FreeBytesAndInodes {
@@ -424,6 +461,28 @@ mod tests {
         assert_eq!(space.on_free_space_measured(left(72), NEEDS), taken);
         space.on_reserve_result(Some(NEEDS.reserve_bytes));
         assert!(!space.is_low());
+    }
+
+    #[test]
+    fn light_writes_go_on_until_little_more_than_the_reserve_is_left() {
+        let light = SpaceRequirements {
+            is_load_light: true,
+            ..NEEDS
+        };
+        for (free, then, is_low) in [
+            (200, light, false),
+            (144, light, false),
+            (143, light, true),
+            (200, NEEDS, true),
+        ] {
+            let mut space = DiskSpaceTracker::new(true);
+            let action = space.on_free_space_measured(free_mebibytes(90), light);
+            assert_eq!(action, Some(ReserveAction::Release));
+            assert!(space.is_short() && !space.is_low());
+            space.on_free_space_measured(free_mebibytes(free), then);
+            space.on_free_space_measured(free_mebibytes(200), light);
+            assert_eq!(space.is_low(), is_low, "{free} MiB, {then:?}");
+        }
     }
 
     #[test]

@@ -55,6 +55,7 @@ pub struct PublishedState {
     is_settled: AtomicBool,
     /// Whether linearizable reads need no read index; see [`Leadership::alone`].
     is_sole_voter: AtomicBool,
+    needs_file_soon: AtomicBool,
     history: SharedHistory,
     stop_cause: OnceLock<StopCause>,
     latency: LeaderLatency,
@@ -90,6 +91,7 @@ impl PublishedState {
             leader_lost_at: Mutex::new(None),
             is_settled: AtomicBool::new(false),
             is_sole_voter: AtomicBool::new(false),
+            needs_file_soon: AtomicBool::new(false),
             history: SharedHistory::default(),
             stop_cause: OnceLock::new(),
             latency: LeaderLatency::default(),
@@ -127,6 +129,15 @@ impl PublishedState {
     #[must_use]
     pub fn history(&self) -> HistoryStamp {
         self.history.get()
+    }
+
+    /// Whether the member can take only a few more writes without a new file, as of a second ago.
+    pub(crate) fn needs_file_soon(&self) -> bool {
+        self.needs_file_soon.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_needs_file_soon(&self, is_needed: bool) {
+        self.needs_file_soon.store(is_needed, Ordering::Relaxed);
     }
 
     pub(crate) fn shared_history(&self) -> SharedHistory {

@@ -1,6 +1,6 @@
 //! Schedules checkpoints and segment jobs; see [`crate::checkpoint`].
 
-use kvorum_mvcc::StoreJob;
+use kvorum_mvcc::{StoreJob, UNWRITTEN_RUNS_MAX};
 use kvorum_proto::ids::{LogIndex, Moment, Term};
 
 use super::router::INSTALLED_TOKENS;
@@ -40,6 +40,13 @@ impl Core {
     /// Whether a write to the WAL is still to finish. Apply may have shown its entries to clients already.
     pub fn has_unwritten_log(&self) -> bool {
         self.durable < self.submitted
+    }
+
+    /// Whether the member could take only a few more writes without creating a file.
+    pub fn needs_file_soon(&self) -> bool {
+        // A burst may seal one more run, and a checkpoint another.
+        let unwritten = self.apply.segment_counts().unwritten;
+        self.log.is_file_nearly_full() || unwritten >= UNWRITTEN_RUNS_MAX - 1
     }
 
     /// Whether a checkpoint should start now. None is taken during log replay.

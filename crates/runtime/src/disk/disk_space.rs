@@ -5,11 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use kvorum_member::condition::Supply;
 use kvorum_member::consensus::{Resource, Shortage};
 use kvorum_member::core;
 use kvorum_member::disk_space::{
     DiskSpaceTracker, FreeBytesAndInodes, HiddenQuota, POLL_INTERVAL_MIN, ReserveAction,
-    SpaceRequirements,
+    SpaceRequirements, WriteLoad,
 };
 use kvorum_storage::reserve::DiskReserve;
 use kvorum_storage::vfs::{OsVfs, Vfs as _};
@@ -43,8 +44,10 @@ pub struct DiskSpaceMonitor {
     previous_free_bytes: u64,
     /// What a delete of all keys would write.
     tombstone_bytes: u64,
-    /// Most writes need no new file, so a member without inodes serves until one does, as in etcd.
+    /// Most writes need no new file, so a member without inodes serves for as long as its files can wait, as in etcd.
     needs_inodes: bool,
+    load: WriteLoad,
+    is_load_light: bool,
     memory: MemoryPlan,
 }
 
@@ -86,6 +89,8 @@ impl DiskSpaceMonitor {
             tombstone_bytes: 0,
             // The start may need the inode of the reserve.
             needs_inodes: is_held && vfs.inode_counts(&state)?.free == 0,
+            load: WriteLoad::default(),
+            is_load_light: true,
             memory,
         };
         if is_held {
@@ -115,6 +120,7 @@ impl DiskSpaceMonitor {
         }
         let total = state.1.fieldwise_min(log.1);
         let mut needs = SpaceRequirements::new(total, stored_bytes);
+        needs.is_load_light = self.is_load_light;
         if !self.needs_inodes {
             needs.free.files = 0;
         }
@@ -187,10 +193,22 @@ impl DiskSpaceMonitor {
         Ok(sample)
     }
 
+    fn note_writes(&mut self, member: &MemberHandle) {
+        let written_bytes = member.metrics().wal_write_bytes.value() as u64;
+        let (run_bytes, _) = self.memory.run_limits();
+        self.is_load_light = self
+            .load
+            .is_light(self.clock.now(), written_bytes, run_bytes);
+        // A member that has no room for a snapshot can do nothing without its files.
+        let has_left_log = member.condition().space == Supply::LeftLog;
+        let is_urgent = has_left_log || !self.is_load_light || member.needs_file_soon();
+        self.needs_inodes = is_urgent && self.vfs.take_failed_creation() || self.space.is_low();
+    }
+
     fn next_poll_delay(&mut self, sample: &FreeSpaceSample) -> Duration {
         let free_bytes = sample.free.bytes;
         let before = std::mem::replace(&mut self.previous_free_bytes, free_bytes);
-        match self.space.is_low() || self.was_refused || sample.free.files == 0 {
+        match self.space.is_short() || self.was_refused || sample.free.files == 0 {
             true => POLL_INTERVAL_MIN,
             false => sample.needs.poll_interval(free_bytes, free_bytes < before),
         }
@@ -221,8 +239,8 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
         }
         let stored_bytes = member.with_read_view(|view| view.keys.sizes().total_bytes);
         monitor.tombstone_bytes = member.with_read_view(|view| view.keys.tombstone_bytes_max());
-        monitor.needs_inodes = monitor.vfs.take_failed_creation() || monitor.space.is_low();
         monitor.was_refused |= refusals.value() > refusals_seen;
+        monitor.note_writes(member);
         let sample = monitor.measure_and_adjust_reserve(stored_bytes);
         // A write that was refused during a probe must not cause the next one.
         refusals_seen = refusals.value();
@@ -287,6 +305,7 @@ fn publish_space(
 #[derive(Debug, Default)]
 struct LowSpaceReporter {
     is_tight: bool,
+    is_short: bool,
     is_low: bool,
     shortage: Option<Shortage>,
     last_warning_at: Option<Instant>,
@@ -295,27 +314,29 @@ struct LowSpaceReporter {
 impl LowSpaceReporter {
     fn log_space_status(&mut self, monitor: &DiskSpaceMonitor, sample: &FreeSpaceSample) {
         let was_low = std::mem::replace(&mut self.is_low, monitor.space.is_low());
-        if !self.is_low {
-            if was_low {
+        let was_short = std::mem::replace(&mut self.is_short, monitor.space.is_short());
+        if !self.is_short {
+            if was_short {
                 let free_mb = sample.free.bytes / 1_000_000;
                 info!(path = %sample.path.display(), free_mb, "the disk has enough free space again");
             }
             return;
         }
         let is_recent = |last: Instant| last.elapsed() < WARNING_INTERVAL;
-        if was_low && self.last_warning_at.is_some_and(is_recent) {
+        if was_short && was_low == self.is_low && self.last_warning_at.is_some_and(is_recent) {
             return;
         }
         self.last_warning_at = Some(Instant::now());
         let path = sample.path.display();
         let (free, ample) = (sample.free, sample.needs.recovery_threshold());
         if free.bytes < ample.bytes {
+            let when = if self.is_low { "now" } else { "soon" };
             let free_mb = free.bytes / 1_000_000;
             let missing_mb = (ample.bytes - free.bytes).div_ceil(1_000_000);
             warn!(
                 %path, free_mb, missing_mb,
                 "the disk is almost full: {free_mb} MB are free at {path}, {missing_mb} MB more are needed. This member \
-                 steps aside, or stops writes if the quorum needs it. Remove other files, enlarge the disk, or delete keys and compact"
+                 {when} steps aside, or stops writes if the quorum needs it. Remove other files, enlarge the disk, or delete keys and compact"
             );
         }
         if free.files < ample.files {

@@ -524,6 +524,8 @@ impl CoreThread {
                 &self.core,
                 now.since(self.last_checkpoint_at),
             );
+            self.published
+                .set_needs_file_soon(self.core.needs_file_soon());
             self.release_unused_memory();
         }
     }

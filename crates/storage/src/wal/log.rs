@@ -380,6 +380,12 @@ impl WriteAheadLog {
         self.group.buffered_bytes()
     }
 
+    /// Whether less than a quarter of the current file is left.
+    #[must_use]
+    pub fn is_file_nearly_full(&self) -> bool {
+        self.offset > self.options.file_bytes / 4 * 3
+    }
+
     /// The last entry's index, or the snapshot's if there are no entries.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {

@@ -12,8 +12,10 @@ use kvorum_e2e::small_disk::SmallDisk;
 
 /// A quarter is kept free, and an eighth is the reserve.
 const DISK_BYTES: u64 = 320 << 20;
-/// Less than a member wants, and more than it needs for a delete.
+/// Less than a member wants for heavy writes.
 const LEFT_BYTES: u64 = 60 << 20;
+/// With the reserve, too little even for light writes, and more than a delete needs.
+const LOW_BYTES: u64 = 12 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ASIDE: &str = "refusing client requests until the disk has space again";
 const BACK: &str = "serving client requests again";
@@ -30,7 +32,7 @@ fn start(subjects: &[ServerUnderTest], small: usize) -> Option<(TestCluster, Vec
 }
 
 fn fill(disk: &SmallDisk) {
-    disk.add_ballast(disk.free_bytes() - LEFT_BYTES);
+    disk.add_ballast(disk.free_bytes() - LOW_BYTES);
 }
 
 fn wait_for_log(cluster: &TestCluster, member: usize, text: &str) {
@@ -129,6 +131,24 @@ fn full_members_raise_no_alarm_under_an_etcd_leader() {
     assert!(!cluster.log_lines(2).concat().contains("alarm raised"));
 }
 
+/// Guards against a cluster that stops while it has tens of megabytes, which would last a quiet one for a long time.
+#[test]
+fn short_disks_take_light_writes_and_stop_heavy_ones() {
+    let Some((cluster, disks)) = start(&[Kvorum; 3], 3) else {
+        return;
+    };
+    for (member, disk) in disks.iter().enumerate() {
+        disk.add_ballast(disk.free_bytes() - LEFT_BYTES);
+        wait_for_log(&cluster, member, "the disk is almost full");
+    }
+    for member in (0..3).cycle().take(30) {
+        cluster.etcdctl_ok_on(member, &["put", "k", "v"]);
+    }
+    assert!(put_megabytes(&cluster, 0, "k", 100).is_err());
+    assert!(disks.iter().all(|it| it.free_bytes() > 8 << 20));
+    assert_eq!(cluster.etcdctl_ok_on(0, &["del", "first"]), "1\n");
+}
+
 #[test]
 fn member_that_the_store_has_outgrown_returns_once_it_has_shrunk() {
     let Some((cluster, disks)) = start(&[Kvorum; 3], 1) else {
@@ -180,7 +200,7 @@ fn full_member_frees_merged_segments_without_client_writes() {
         files.flat_map(|it| it.metadata()).map(|it| it.len()).sum()
     };
     // The member's own cleanup makes some room, which must not bring it back.
-    let keep_low = || disks[0].add_ballast(disks[0].free_bytes().saturating_sub(LEFT_BYTES) + 1);
+    let keep_low = || disks[0].add_ballast(disks[0].free_bytes().saturating_sub(4 * LOW_BYTES) + 1);
     cluster.poll_until("the member to step aside", || {
         keep_low();
         cluster.log_lines(0).concat().contains(ASIDE).then_some(())

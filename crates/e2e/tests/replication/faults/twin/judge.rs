@@ -106,17 +106,6 @@ pub(super) struct Exception {
     row: &'static str,
 }
 
-/// The measures that suffer while a cluster refuses writes.
-const REFUSED_WRITES: &[Measure] = &[
-    Measure::FailedCalls(Library::Go),
-    Measure::FailedCalls(Library::Jetcd),
-    Measure::BadCalls(Library::Go),
-    Measure::BadCalls(Library::Jetcd),
-    Measure::PauseMillis(Library::Go),
-    Measure::PauseMillis(Library::Jetcd),
-    Measure::BystanderOutageSeconds,
-];
-
 /// The exceptions for both clusters.
 pub(super) const EXCEPTIONS: &[Exception] = &[
     // A member that went on would acknowledge writes that its next start does not find.
@@ -167,17 +156,11 @@ pub(super) const EXCEPTIONS: &[Exception] = &[
         ],
         row: "a quorum without disk space",
     },
-    // Under the hosts' memory limit a segment fills within the fault. Without its file, more writes would stall the reads.
+    // There is no quorum for over half of the time. etcd's leader renews leases for up to two seconds after each loss.
     Exception {
-        cells: "inodes/gone/majority/serving",
-        measures: REFUSED_WRITES,
-        row: "a quorum without inodes",
-    },
-    // The space that is left is for deletes and compactions.
-    Exception {
-        cells: "disk-space/tight/majority",
-        measures: REFUSED_WRITES,
-        row: "a quorum without disk space",
+        cells: "process/flapping+outbound/gone",
+        measures: &[Measure::LostLeases],
+        row: "keep-alives without a quorum",
     },
 ];
 
