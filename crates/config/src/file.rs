@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::rc::Rc;
 
 use super::flags;
@@ -18,8 +19,11 @@ use super::settings::Config;
 use super::url::Url;
 use super::value::FlagValueType;
 use super::yaml::{self, ScalarValue, YamlMapEntry, YamlNode};
-use kvorum_go::GoDuration;
+use kvorum_go::{GoDuration, read_limited};
 use kvorum_logging::LogLine;
+
+/// Several times the number of settings. Each unknown key is compared with all of them, to find what was meant.
+const KEYS_MAX: usize = 1000;
 
 const SHAPE_REMEDY: &str =
     "make the file one YAML or JSON map of settings, such as \"data-dir: /var/lib/etcd\"";
@@ -71,7 +75,8 @@ pub(super) fn apply_config_file(
     path: &OsStr,
     config: &mut Config,
 ) -> Result<ParsedConfigFile, ConfigFileError> {
-    let bytes = std::fs::read(path).map_err(|error| {
+    let read = File::open(path).and_then(|file| read_limited(file, yaml::FILE_BYTES_MAX));
+    let bytes = read.map_err(|error| {
         let remedy = "correct --config-file, and let the member's user read the file";
         ConfigFileError::new(format!("open {}: {error}", path.display()), remedy)
     })?;
@@ -87,6 +92,10 @@ pub(super) fn apply_config_text(
     let root = yaml::parse_yaml(bytes)
         .map_err(|error| malformed(&format!("error converting YAML to JSON: {error}")))?
         .ok_or_else(|| malformed(EMPTY))?;
+    if root.count_keys() > KEYS_MAX {
+        let text = format!("the configuration file has more than {KEYS_MAX} keys");
+        return Err(malformed(&text));
+    }
     let mut settings = ParsedConfigFile::default();
     match &*root {
         YamlNode::Map(entries) => settings.apply_section("", entries, config),

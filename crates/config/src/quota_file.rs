@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use kvorum_proto::kvorumpb::PrefixQuota;
@@ -10,7 +9,6 @@ use kvorum_proto::kvorumpb::PrefixQuota;
 use crate::size::parse_size;
 use crate::yaml::{self, ScalarValue, YamlMapEntry, YamlNode};
 
-const FILE_BYTES_MAX: u64 = 1 << 20;
 const ROWS_MAX: usize = 10_000;
 const PREFIX_BYTES_MAX: usize = 4096;
 
@@ -37,11 +35,7 @@ pub fn read_quota_file(path: &Path) -> Result<Vec<PrefixQuota>, QuotaFileError> 
         if !path.metadata()?.is_file() {
             return Err(std::io::Error::other("it is not a regular file"));
         }
-        let mut bytes = Vec::new();
-        File::open(path)?
-            .take(FILE_BYTES_MAX + 1)
-            .read_to_end(&mut bytes)?;
-        Ok(bytes)
+        kvorum_go::read_limited(File::open(path)?, yaml::FILE_BYTES_MAX)
     };
     let rows = read()
         .map_err(|error| error.to_string())
@@ -53,9 +47,6 @@ pub fn read_quota_file(path: &Path) -> Result<Vec<PrefixQuota>, QuotaFileError> 
 }
 
 pub(crate) fn parse(bytes: &[u8]) -> Result<Vec<PrefixQuota>, String> {
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20));
-    }
     // A full disk or an interrupted copy leaves an empty file, which must not lift all limits.
     if bytes.is_empty() {
         return Err("it is empty; write [] for no limits".to_owned());

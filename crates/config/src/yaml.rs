@@ -16,6 +16,15 @@ use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 /// Maximum YAML nesting depth; etcd's settings need three levels.
 const DEPTH_MAX: usize = 64;
 
+/// Maximum size of a configuration or quota file.
+pub(super) const FILE_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum size of all that aliases stand for. Each may be copied, so a small file could otherwise fill the memory.
+const ALIASED_BYTES_MAX: usize = 8 << 20;
+
+/// The size that a node counts with, beyond its text.
+const NODE_BYTES: usize = 32;
+
 fn syntax_error(line: usize, reason: impl std::fmt::Display) -> String {
     format!("yaml: line {line}: {reason}")
 }
@@ -87,6 +96,14 @@ impl YamlNode {
 
     pub(super) fn is_null(&self) -> bool {
         self.scalar_value() == Some(ScalarValue::Null)
+    }
+
+    /// The number of keys in a map and in the maps that are its values.
+    pub(super) fn count_keys(&self) -> usize {
+        match self {
+            Self::Map(entries) => entries.iter().map(|it| 1 + it.value.count_keys()).sum(),
+            Self::Scalar(_) | Self::List(_) => 0,
+        }
     }
 
     /// Whether a YAML alias elsewhere uses this node or a part of it.
@@ -203,13 +220,20 @@ struct YamlTreeBuilder {
     document_line: usize,
     /// Lists and maps that are not closed yet, from the outside in.
     open: Vec<OpenCollection>,
-    anchors: HashMap<usize, Rc<YamlNode>>,
+    /// Each anchor's node, and its size with all aliases written out.
+    anchors: HashMap<usize, (Rc<YamlNode>, usize)>,
+    /// The size of all that the aliases so far stand for.
+    aliased_bytes: usize,
 }
 
 /// A YAML list or map that is not closed yet.
 struct OpenCollection {
     anchor: usize,
     node: YamlNode,
+    /// The node's size so far, with all aliases written out.
+    bytes: usize,
+    /// Where each key is among the entries of a map.
+    positions: HashMap<String, usize>,
     /// The map key whose value has not been parsed yet, with its line number.
     key: Option<(YamlMapKey, usize)>,
     /// The first line of each key that the map spells out. Merged keys are meant to be replaced.
@@ -227,14 +251,26 @@ impl YamlTreeBuilder {
             Event::Scalar(text, style, anchor, tag) => {
                 let scalar = build_scalar(text.into_owned(), style, tag.as_deref(), line)?;
                 let is_merge = scalar.is_plain && scalar.text == "<<";
-                self.add_node(YamlNode::Scalar(scalar).into(), anchor, line, is_merge)
+                let bytes = NODE_BYTES + scalar.text.len();
+                self.add_node(
+                    (YamlNode::Scalar(scalar).into(), bytes),
+                    anchor,
+                    line,
+                    is_merge,
+                )
             }
             Event::Alias(anchor) => {
                 let node = self.anchors.get(&anchor).cloned();
-                let node = node.ok_or_else(|| {
+                let (node, bytes) = node.ok_or_else(|| {
                     syntax_error(line, "a YAML alias refers to the anchor that contains it")
                 })?;
-                self.add_node(node, 0, line, false)
+                self.aliased_bytes += bytes;
+                if self.aliased_bytes > ALIASED_BYTES_MAX {
+                    let mebibytes = ALIASED_BYTES_MAX >> 20;
+                    let reason = format!("the aliases stand for more than {mebibytes} MiB");
+                    return Err(syntax_error(line, reason));
+                }
+                self.add_node((node, bytes), 0, line, false)
             }
             Event::SequenceStart(anchor, _) => {
                 self.open_collection(anchor, YamlNode::List(Vec::new()), line)
@@ -243,7 +279,9 @@ impl YamlTreeBuilder {
                 self.open_collection(anchor, YamlNode::Map(Vec::new()), line)
             }
             Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
-                Some(open) => self.add_node(open.node.into(), open.anchor, line, false),
+                Some(open) => {
+                    self.add_node((open.node.into(), open.bytes), open.anchor, line, false)
+                }
                 None => Ok(()),
             },
             Event::DocumentStart(_) => {
@@ -269,6 +307,8 @@ impl YamlTreeBuilder {
         self.open.push(OpenCollection {
             anchor,
             node,
+            bytes: NODE_BYTES,
+            positions: HashMap::new(),
             key: None,
             key_lines: HashMap::new(),
         });
@@ -278,17 +318,18 @@ impl YamlTreeBuilder {
     /// Attaches a complete YAML node to its parent.
     fn add_node(
         &mut self,
-        node: Rc<YamlNode>,
+        (node, bytes): (Rc<YamlNode>, usize),
         anchor: usize,
         line: usize,
         is_merge: bool,
     ) -> Result<(), String> {
         if anchor != 0 {
-            self.anchors.insert(anchor, Rc::clone(&node));
+            self.anchors.insert(anchor, (Rc::clone(&node), bytes));
         }
         let Some(open) = self.open.last_mut() else {
             return self.finish_document(node);
         };
+        open.bytes += bytes;
         match (&mut open.node, open.key.take()) {
             (YamlNode::List(items), _) => items.push(node),
             (YamlNode::Map(entries), Some((YamlMapKey::Name(key), line))) => {
@@ -296,7 +337,7 @@ impl YamlTreeBuilder {
                 open.key_lines.entry(key.clone()).or_insert(line);
                 let value = node;
                 insert_or_replace(
-                    entries,
+                    (entries, &mut open.positions),
                     YamlMapEntry {
                         key,
                         line,
@@ -306,7 +347,7 @@ impl YamlTreeBuilder {
                 );
             }
             (YamlNode::Map(entries), Some((YamlMapKey::Merge, line))) => {
-                apply_merge_key(entries, &node, line)?;
+                apply_merge_key((entries, &mut open.positions), &node, line)?;
             }
             (YamlNode::Map(_), None) if is_merge => open.key = Some((YamlMapKey::Merge, line)),
             (YamlNode::Map(_), None) => match &*node {
@@ -363,8 +404,12 @@ fn build_scalar(
     Ok(Scalar { text, is_plain })
 }
 
-fn insert_or_replace(entries: &mut Vec<YamlMapEntry>, entry: YamlMapEntry) {
-    match entries.iter_mut().find(|other| other.key == entry.key) {
+/// The entries of an open map, and the position of each key among them.
+type OpenMap<'a> = (&'a mut Vec<YamlMapEntry>, &'a mut HashMap<String, usize>);
+
+fn insert_or_replace((entries, positions): OpenMap<'_>, entry: YamlMapEntry) {
+    let position = *positions.entry(entry.key.clone()).or_insert(entries.len());
+    match entries.get_mut(position) {
         Some(other) => *other = entry,
         None => entries.push(entry),
     }
@@ -372,7 +417,7 @@ fn insert_or_replace(entries: &mut Vec<YamlMapEntry>, entry: YamlMapEntry) {
 
 /// Merges the map or maps after `<<`. Earlier maps take precedence.
 fn apply_merge_key(
-    entries: &mut Vec<YamlMapEntry>,
+    (entries, positions): OpenMap<'_>,
     node: &YamlNode,
     line: usize,
 ) -> Result<(), String> {
@@ -386,8 +431,37 @@ fn apply_merge_key(
             return Err(syntax_error(line, reason));
         };
         for entry in merged {
-            insert_or_replace(entries, entry.clone());
+            insert_or_replace((entries, positions), entry.clone());
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_and_merged_keys_replace_earlier_ones_in_place() {
+        let text = "{a: 1, b: 2, a: 3, <<: [{b: 4, c: 5}, {c: 6, d: 7}], d: 8}";
+        let root = parse_yaml(text.as_bytes()).unwrap().unwrap();
+        let YamlNode::Map(entries) = &*root else {
+            panic!("{root:?}");
+        };
+        let shown = |it: &YamlMapEntry| format!("{}{}", it.key, it.value.scalar_text().unwrap());
+        assert_eq!(String::from_iter(entries.iter().map(shown)), "a3b4c5d8");
+    }
+
+    /// Each of these small files stands for a gigabyte, which merges and lists of strings would copy.
+    #[test]
+    fn aliases_that_stand_for_too_much_are_refused() {
+        let keys = String::from_iter((0..5000).map(|number| format!("k{number}: 1, ")));
+        let (map, text) = (format!("{{{keys}}}"), "x".repeat(200_000));
+        for (anchored, item) in [(&map, "{<<: *a}"), (&text, "*a"), (&text, "{*a : 1}")] {
+            let file = |uses| format!("- &a {anchored}\n{}", format!("- {item}\n").repeat(uses));
+            assert!(parse_yaml(file(10).as_bytes()).is_ok());
+            let error = parse_yaml(file(5000).as_bytes()).map(drop).unwrap_err();
+            assert!(error.ends_with("stand for more than 8 MiB"), "{error}");
+        }
+    }
 }

@@ -4,16 +4,21 @@
 
 mod causes;
 mod duration;
+mod limited;
 mod number;
 mod quote;
 pub mod url;
 
 pub use causes::format_error_chain;
 pub use duration::{GoDuration, format_duration, parse_duration};
+pub use limited::{read_limited, read_line_limited};
 pub use number::{
     NumberError, humanize_bytes, parse_bool, parse_int, parse_uint, to_bool, to_i64, to_u64,
 };
-pub use quote::{backquote, json_string, json_string_with_long_escapes, quote, scan_quoted};
+pub use quote::{
+    backquote, hex_escape, json_string, json_string_with_long_escapes, push_quoted, quote,
+    scan_quoted,
+};
 
 /// Formats an I/O error like Go: lowercase and without the errno.
 pub fn format_os_error(error: &std::io::Error) -> String {

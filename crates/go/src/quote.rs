@@ -1,21 +1,52 @@
 //! Go-compatible quoting and unquoting of strings.
 
+use std::sync::LazyLock;
+
 use icu_properties::CodePointMapData;
 use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 
 /// Go's `%q`: double quotes, with non-printable characters escaped.
 pub fn quote(bytes: &[u8]) -> String {
-    let mut text = String::from('"');
+    let mut text = String::with_capacity(bytes.len() + 2);
+    push_quoted(&mut text, bytes);
+    text
+}
+
+/// Like [`quote`], but appends to `text`.
+pub fn push_quoted(text: &mut String, bytes: &[u8]) {
+    text.push('"');
     for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            push_escaped(&mut text, character);
+        let mut rest = chunk.valid();
+        while !rest.is_empty() {
+            let (plain, special) = rest.split_at(count_plain_ascii(rest.as_bytes()));
+            text.push_str(plain);
+            let mut characters = special.chars();
+            if let Some(character) = characters.next() {
+                push_escaped(text, character);
+            }
+            rest = characters.as_str();
         }
         for byte in chunk.invalid() {
-            text += &format!("\\x{byte:02x}");
+            text.push_str(hex_escape(*byte));
         }
     }
     text.push('"');
-    text
+}
+
+/// The number of leading bytes that `%q` copies without a look at Unicode's tables.
+fn count_plain_ascii(bytes: &[u8]) -> usize {
+    let mut rest = bytes;
+    while let [b' ' | b'!' | b'#'..=b'[' | b']'..=b'~', later @ ..] = rest {
+        rest = later;
+    }
+    bytes.len() - rest.len()
+}
+
+/// A byte as in `\xff`.
+pub fn hex_escape(byte: u8) -> &'static str {
+    static ESCAPES: LazyLock<[String; 256]> =
+        LazyLock::new(|| std::array::from_fn(|byte| format!("\\x{byte:02x}")));
+    &ESCAPES[usize::from(byte)]
 }
 
 /// Go's `%#q`: backquotes if possible, otherwise like [`quote`].
@@ -39,12 +70,12 @@ fn push_escaped(text: &mut String, character: char) {
         '\r' => "\\r",
         '\t' => "\\t",
         '\u{b}' => "\\v",
+        '\0'..='\u{1f}' | '\u{7f}' => hex_escape(character as u8),
         _ if is_printable(character) => return text.push(character),
         _ => {
             let number = u32::from(character);
             *text += &match number {
-                ..=0x7f => format!("\\x{number:02x}"),
-                0x80..=0xffff => format!("\\u{number:04x}"),
+                ..=0xffff => format!("\\u{number:04x}"),
                 _ => format!("\\U{number:08x}"),
             };
             return;
@@ -161,6 +192,23 @@ mod tests {
             assert_eq!(quote(bytes), text);
             let scanned = scan_quoted(text.as_bytes());
             assert_eq!(scanned, Some((bytes.to_vec(), &b""[..])));
+        }
+    }
+
+    /// The shortcut for ASCII must agree with the rule for each single character, wherever that stands.
+    #[test]
+    fn quoted_text_is_its_quoted_characters() {
+        for character in ('\0'..='\u{2ff}').chain(['\u{2028}', '\u{1f600}']) {
+            let mut escaped = String::new();
+            push_escaped(&mut escaped, character);
+            let is_copied = is_printable(character) && !matches!(character, '"' | '\\');
+            assert_eq!(escaped == character.to_string(), is_copied, "{character:?}");
+            let text = format!("{character}ab{character}{character}");
+            let expected = format!("{escaped}ab{escaped}{escaped}");
+            assert_eq!(
+                quote(&[text.as_bytes(), b"\xe2\x80", text.as_bytes()].concat()),
+                format!(r#""{expected}\xe2\x80{expected}""#)
+            );
         }
     }
 

@@ -440,6 +440,10 @@ fn yaml_syntax_errors_include_the_line_number() {
         error.starts_with("error converting YAML to JSON: yaml: line "),
         "{error}"
     );
+    let keys = String::from_iter((0..1000).map(|number| format!("  k{number}: 1\n")));
+    let exit = parse_file(format!("x-keys:\n{keys}")).expect_err("too many keys");
+    let error = validation_error(&exit);
+    assert!(error.contains("has more than 1000 keys"), "{error}");
     for level in ["[", "- "] {
         let exit = parse_file(level.repeat(100_000)).expect_err("nesting is too deep");
         assert!(
