@@ -23,7 +23,7 @@ impl Recipients {
     #[expect(deprecated, reason = "`age-keygen` creates X25519 keys by default")]
     pub fn read(path: &Path) -> io::Result<Self> {
         let mut recipients = Self::default();
-        for (number, line) in key_lines(&std::fs::read(path)?)? {
+        for (number, line) in key_lines(&kvorum_net::files::read_key_file(path)?)? {
             if let Ok(key) = line.parse::<x25519::Recipient>() {
                 recipients.keys.push(Arc::new(key));
             } else if let Ok(key) = line.parse::<pq::Recipient>() {

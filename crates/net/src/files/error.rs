@@ -1,7 +1,7 @@
 //! Errors about TLS files.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use crate::Problem;
 
@@ -40,8 +40,4 @@ impl FileError {
         let (Self::Unreadable(problem) | Self::Invalid(problem)) = self;
         problem
     }
-}
-
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    fs::read(path).map_err(|error| FileError::unreadable(path, &error))
 }

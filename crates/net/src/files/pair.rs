@@ -10,8 +10,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use super::error::{FileError, read};
+use super::error::FileError;
 use super::pem::PemFile;
+use super::read::read;
 use super::reload::Reloadable;
 use crate::Problem;
 use crate::x509::Certificate;

@@ -16,6 +16,7 @@ use tracing::warn;
 
 use super::error::FileError;
 use super::pem::PemFile;
+use super::read::read_key_file;
 use crate::Problem;
 
 /// A value that is loaded from files, and loaded again when they change.
@@ -163,7 +164,7 @@ impl FileVersion {
 fn read_outlines(files: &[PathBuf], versions: &[Option<FileVersion>]) -> Vec<Option<FileOutline>> {
     let outline = |(file, version): (&PathBuf, &Option<FileVersion>)| {
         let version = (*version)?;
-        let content = PemFile::parse(&fs::read(file).ok()?);
+        let content = PemFile::parse(&read_key_file(file).ok()?);
         Some(FileOutline {
             version,
             blocks: content.blocks.len(),

@@ -6,8 +6,9 @@ use std::path::Path;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
 
-use super::error::{FileError, read};
+use super::error::FileError;
 use super::pem::PemFile;
+use super::read::read;
 use crate::Problem;
 use crate::x509::{Serial, serial_from_der};
 

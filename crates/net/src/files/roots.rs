@@ -6,8 +6,9 @@ use std::{env, fs};
 
 use kvorum_proto::comment::read_variable;
 
-use super::error::{FileError, read};
+use super::error::FileError;
 use super::pem::PemFile;
+use super::read::{read, read_key_file};
 use crate::Problem;
 use crate::x509::Certificate;
 
@@ -74,8 +75,10 @@ impl Roots {
     fn from_system() -> Self {
         let variable = |name| read_variable(name).filter(|value| !value.is_empty());
         let bundle = match variable("SSL_CERT_FILE") {
-            Some(file) => fs::read(file).ok(),
-            None => SYSTEM_BUNDLES.iter().find_map(|file| fs::read(file).ok()),
+            Some(file) => read_key_file(file.as_ref()).ok(),
+            None => SYSTEM_BUNDLES
+                .iter()
+                .find_map(|file| read_key_file(file.as_ref()).ok()),
         };
         let directories = variable("SSL_CERT_DIR").unwrap_or_else(|| SYSTEM_DIRECTORIES.into());
         let entries = env::split_paths(&directories)
@@ -86,7 +89,10 @@ impl Roots {
             .map(|it| it.path())
             .filter(|path| !is_alias(path) && path.is_file());
         let (mut roots, mut seen) = (Self::default(), HashSet::new());
-        for content in bundle.into_iter().chain(files.flat_map(fs::read)) {
+        for content in bundle
+            .into_iter()
+            .chain(files.flat_map(|it| read_key_file(&it)))
+        {
             for block in PemFile::parse(&content).blocks {
                 if block.label == "CERTIFICATE" && seen.insert(block.der.clone()) {
                     roots.certificates.extend(Certificate::parse(&block.der));

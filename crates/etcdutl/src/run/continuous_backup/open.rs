@@ -1,11 +1,12 @@
 //! Opens the backup at a URL.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
 use kvorum_backup::Catalog;
 use kvorum_backup_store::{BackupReader, Bucket, Identities, Location, describe_key_path};
 use kvorum_cli::{CommandError, ParsedArgs, input, print_stderr};
+use kvorum_net::files::{KEY_FILE_BYTES_MAX, read_key_file};
 
 use crate::files;
 
@@ -53,12 +54,11 @@ pub(super) fn open_backup(
 pub(crate) fn read_identities(line: &ParsedArgs) -> Result<Identities, CommandError> {
     let mut identities = Identities::default();
     for path in line.path_flags("identity") {
-        let mut content = Vec::new();
         let read = match path.as_os_str() == "-" {
-            true => io::stdin().read_to_end(&mut content),
-            false => std::fs::File::open(&path).and_then(|mut it| it.read_to_end(&mut content)),
+            true => kvorum_go::read_limited(io::stdin(), KEY_FILE_BYTES_MAX),
+            false => read_key_file(&path),
         };
-        read.and_then(|_| identities.add(&content))
+        read.and_then(|content| identities.add(&content))
             .map_err(|error| {
                 files::io_error(
                     "read --identity",

@@ -187,7 +187,7 @@ fn read_key(path: &Path) -> Result<KeyPair, CommandError> {
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, CommandError> {
-    std::fs::read(path).map_err(|error| io_error("open", path, &error))
+    kvorum_net::files::read_key_file(path).map_err(|error| io_error("open", path, &error))
 }
 
 fn now() -> Duration {
