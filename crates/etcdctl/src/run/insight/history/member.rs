@@ -6,6 +6,7 @@ use kvorum_proto::kvorumpb::{Author, Change, HistoryRequest, HistoryResponse};
 
 use super::filter::Filter;
 use super::question::{NewestRows, Question, change_of};
+use super::revision_keys::RevisionKeys;
 use crate::output::history::{History, Layout, Row};
 use crate::run::insight::members::Connections;
 use crate::run::insight::times::warn_of_other_clock;
@@ -112,17 +113,24 @@ pub(super) async fn ask_member(
         .await
 }
 
-/// A member names only the first key that a revision has changed in a range, so we ask again for the rest of the range.
+/// Adds a row for each key that the revision of `change` has changed in `range`.
 async fn add_each_key(
     client: &Client,
     question: &Question,
-    (mut range, mut change): (KeyRange, Change),
+    (range, change): (KeyRange, Change),
     rows: &mut NewestRows,
 ) -> Result<(), Error> {
     let (revision, mut added) = (change.revision, 0);
-    while let Some(pair) = change.kv.clone() {
-        range.key = [&pair.key[..], &[0]].concat().into();
-        let is_last = change.puts + change.deletes == 1 || range.key >= range.range_end;
+    let ask = async |range| {
+        let newest = ask_for_page(client, range, revision, 1)
+            .await?
+            .changes
+            .pop();
+        Ok::<_, Error>(newest.filter(|it| it.revision == revision))
+    };
+    let mut keys = RevisionKeys::new(range, change);
+    while let Some(change) = keys.next(&ask).await? {
+        let Some(pair) = change.kv.clone() else { break };
         if question.accepts(&pair.key, pair.version == 0) {
             added += 1;
             // The last row that fits counts the keys after it.
@@ -130,22 +138,11 @@ async fn add_each_key(
                 rows.add(change.into());
                 break;
             }
-            let author = change.author.clone();
             rows.add(Row::from(Change {
-                author,
+                author: change.author,
                 ..change_of(pair)
             }));
         }
-        if is_last {
-            break;
-        }
-        let next = ask_for_page(client, range.clone(), revision, 1)
-            .await?
-            .changes
-            .pop();
-        change = next
-            .filter(|it| it.revision == revision)
-            .unwrap_or_default();
     }
     Ok(())
 }
