@@ -128,17 +128,21 @@ impl<'a> Pairs<'a> {
         };
         let is_sorted =
             request.sort_order() == SortOrder::Descend || request.sort_target() != SortTarget::Key;
-        let mut pairs = Vec::new();
+        let (mut pairs, mut has_dropped) = (Vec::new(), false);
         while !self.has_more
             && (pairs.is_empty() || is_sorted)
             && let Some(page) = self.listing.next().await?
         {
             pairs.extend(page.into_iter().filter(|it| is_within_bounds(request, it)));
+            if is_sorted && pairs.len() / 2 > limit {
+                keep_first(request, &mut pairs, limit);
+                has_dropped = true;
+            }
         }
         if is_sorted {
             pairs.sort_by(|one, other| compare(request, one, other));
         }
-        self.has_more |= pairs.len() > limit;
+        self.has_more |= has_dropped || pairs.len() > limit;
         pairs.truncate(limit);
         self.taken += pairs.len();
         if request.keys_only {
@@ -177,6 +181,16 @@ impl<'a> Pairs<'a> {
         }
         (response.kvs, response.more) = (kvs, self.has_more);
         Ok(response)
+    }
+}
+
+/// Drops the pairs that can no longer be among the first `limit`, so that memory does not grow with the range.
+fn keep_first(request: &RangeRequest, pairs: &mut Vec<KeyValue>, limit: usize) {
+    pairs.sort_by(|one, other| compare(request, one, other));
+    pairs.truncate(limit);
+    for pair in pairs {
+        // Both are slices of a page, which they would keep in memory.
+        (pair.key, pair.value) = (pair.key.to_vec().into(), pair.value.to_vec().into());
     }
 }
 
