@@ -5,8 +5,9 @@ use std::time::SystemTime;
 use chrono::{DateTime, SecondsFormat, Utc};
 pub use kvorum_go::is_deceptive;
 pub use kvorum_go::{
-    backquote, format_duration, format_os_error, humanize_bytes, json_string, parse_bool,
-    parse_duration, parse_int, parse_uint, quote, scan_quoted, url,
+    backquote, format_duration, format_os_error, hex_escape, humanize_bytes, json_string,
+    parse_bool, parse_duration, parse_int, parse_uint, push_quoted, quote, read_limited,
+    read_line_limited, scan_quoted, url,
 };
 
 /// The time in UTC with microseconds, as in etcd's logs.

@@ -46,7 +46,7 @@ pub fn display_bytes(bytes: &[u8]) -> String {
     for chunk in bytes.utf8_chunks() {
         escaped += chunk.valid();
         for byte in chunk.invalid() {
-            escaped += &format!("\\x{byte:02x}");
+            escaped += go::hex_escape(*byte);
         }
     }
     escaped

@@ -1,6 +1,6 @@
 //! JSON output like Go's `encoding/json`: a single line, with zero values omitted.
 
-use std::fmt::{self, Display};
+use std::fmt::{self, Display, Write as _};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 
@@ -17,15 +17,48 @@ pub fn array_or_null(items: impl ExactSizeIterator<Item: Display>) -> String {
 
 /// Joins encoded JSON values into an array.
 pub fn array(items: impl Iterator<Item: Display>) -> String {
-    let items = Vec::from_iter(items.map(|item| item.to_string()));
-    format!("[{}]", items.join(","))
+    let mut text = String::new();
+    push_array(&mut text, items);
+    text
+}
+
+fn push_array(text: &mut String, items: impl Iterator<Item: Display>) {
+    text.push('[');
+    for (number, item) in items.enumerate() {
+        if number > 0 {
+            text.push(',');
+        }
+        push_json(text, item);
+    }
+    text.push(']');
+}
+
+fn push_json(text: &mut String, json: impl Display) {
+    write!(text, "{json}").expect("a string takes any text");
+}
+
+fn push_base64(text: &mut String, bytes: &[u8]) {
+    text.push('"');
+    BASE64_STANDARD.encode_string(bytes, text);
+    text.push('"');
 }
 
 /// Builds a JSON object.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ObjectBuilder {
-    /// The encoded fields, without the braces.
+    /// The encoded object, without its closing brace. A response may be large, so each value is written straight into it.
     text: String,
+}
+
+/// Most objects fit into this without growing.
+const OBJECT_BYTES: usize = 256;
+
+impl Default for ObjectBuilder {
+    fn default() -> Self {
+        let mut text = String::with_capacity(OBJECT_BYTES);
+        text.push('{');
+        Self { text }
+    }
 }
 
 impl ObjectBuilder {
@@ -37,11 +70,17 @@ impl ObjectBuilder {
     /// Adds a field. The value must be encoded JSON.
     #[must_use]
     pub fn raw_field(mut self, name: &str, json: impl Display) -> Self {
-        if !self.text.is_empty() {
-            self.text.push(',');
-        }
-        self.text += &format!("\"{name}\":{json}");
+        push_json(self.begin_field(name), json);
         self
+    }
+
+    /// Returns the text to which the field's value is to be appended.
+    fn begin_field(&mut self, name: &str) -> &mut String {
+        let is_first = self.text.len() == 1;
+        self.text += if is_first { "\"" } else { ",\"" };
+        self.text += name;
+        self.text += "\":";
+        &mut self.text
     }
 
     /// Adds a field with encoded JSON, unless `empty` is true.
@@ -79,14 +118,20 @@ impl ObjectBuilder {
 
     /// Adds base64-encoded bytes unless they are empty.
     #[must_use]
-    pub fn bytes_field(self, name: &str, bytes: &[u8]) -> Self {
-        self.raw_field_unless(bytes.is_empty(), name, base64(bytes))
+    pub fn bytes_field(mut self, name: &str, bytes: &[u8]) -> Self {
+        if !bytes.is_empty() {
+            push_base64(self.begin_field(name), bytes);
+        }
+        self
     }
 
     /// Adds an array of encoded JSON values unless it is empty.
     #[must_use]
-    pub fn array_field(self, name: &str, items: impl ExactSizeIterator<Item: Display>) -> Self {
-        self.raw_field_unless(items.len() == 0, name, array(items))
+    pub fn array_field(mut self, name: &str, items: impl ExactSizeIterator<Item: Display>) -> Self {
+        if items.len() > 0 {
+            push_array(self.begin_field(name), items);
+        }
+        self
     }
 
     /// Adds an array of strings unless it is empty.
@@ -97,23 +142,28 @@ impl ObjectBuilder {
 
     /// Returns the encoded object.
     pub fn finish(self) -> String {
-        self.to_string()
+        self.text + "}"
     }
 }
 
 impl Display for ObjectBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{{}}}", self.text)
+        write!(f, "{}}}", self.text)
     }
 }
 
 /// A JSON string of bytes in base64 with padding.
 pub fn base64(bytes: &[u8]) -> String {
-    format!("\"{}\"", BASE64_STANDARD.encode(bytes))
+    let mut text = String::new();
+    push_base64(&mut text, bytes);
+    text
 }
 
 /// Escapes the characters that JSON allows, but that make a terminal act, break a line or reverse the text.
-pub fn escape_invisible(json: &str) -> String {
+pub fn escape_invisible(json: String) -> String {
+    if json.is_ascii() {
+        return json;
+    }
     let mut text = String::with_capacity(json.len());
     for letter in json.chars() {
         match kvorum_go::is_deceptive(letter) {

@@ -20,6 +20,7 @@ mod password;
 mod run;
 mod settings;
 mod signals;
+mod stdin;
 mod v2;
 
 use std::process::ExitCode;

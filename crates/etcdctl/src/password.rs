@@ -1,11 +1,12 @@
 //! Interactive password prompts.
 
-use std::io::{BufRead as _, Write as _};
+use std::io::Write as _;
 
 use kvorum_cli::CommandError;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::signals::ShutdownSignal;
+use crate::stdin;
 
 const INTERRUPTED_EXIT_CODE: i32 = 255;
 
@@ -21,8 +22,7 @@ pub(crate) async fn prompt_password(prompt: &str) -> Result<String, String> {
     // The password can be read even if the prompt cannot be written.
     let _ = out.write_all(prompt.as_bytes()).and_then(|()| out.flush());
     let read = tokio::task::spawn_blocking(|| {
-        let mut line = String::new();
-        std::io::stdin().lock().read_line(&mut line).map(|_| line)
+        std::io::read_to_string(&stdin::read_line(stdin::SHORT_LINE_BYTES_MAX)?[..])
     });
     let line = tokio::select! {
         line = read => line,

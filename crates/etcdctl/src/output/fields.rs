@@ -2,7 +2,7 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/printer_fields.go`.
 
-use std::fmt::Display;
+use std::fmt::{Display, Write as _};
 
 use kvorum_proto::etcdserverpb::response_op::Response;
 use kvorum_proto::etcdserverpb::{
@@ -13,6 +13,23 @@ use kvorum_proto::mvccpb::KeyValue;
 
 use super::{EndpointHealth, PrintableReply, Printer};
 use kvorum_cli::go;
+
+const PAIR_NAMES: [&str; 6] = [
+    "Key",
+    "CreateRevision",
+    "ModRevision",
+    "Version",
+    "Value",
+    "Lease",
+];
+const PREVIOUS_PAIR_NAMES: [&str; 6] = [
+    "PrevKey",
+    "PrevCreateRevision",
+    "PrevModRevision",
+    "PrevVersion",
+    "PrevValue",
+    "PrevLease",
+];
 
 /// Renders a reply in the `fields` output format, or returns `None` if the format does not support it.
 pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<String> {
@@ -43,7 +60,7 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<
             fields.write_field("TTL", response.ttl);
             fields.write_field("GrantedTTL", response.granted_ttl);
             for key in &response.keys {
-                fields.write_field("Key", go::quote(key));
+                fields.write_quoted_field("Key", key);
             }
         }
         PrintableReply::Leases(response) => {
@@ -88,8 +105,8 @@ pub(super) fn render_reply(printer: &Printer, reply: &PrintableReply) -> Option<
                 // etcd prints two spaces before the permission type.
                 let kind = permission.perm_type().as_str_name();
                 fields.write_field("PermType", format_args!(" {kind}"));
-                fields.write_field("Key", go::quote(&permission.key));
-                fields.write_field("RangeEnd", go::quote(&permission.range_end));
+                fields.write_quoted_field("Key", &permission.key);
+                fields.write_quoted_field("RangeEnd", &permission.range_end);
             }
         }
         PrintableReply::Roles(response) => {
@@ -118,11 +135,20 @@ struct FieldsWriter {
 
 impl FieldsWriter {
     fn write_field(&mut self, name: &str, value: impl Display) {
-        self.text += &format!("\"{name}\" : {value}\n");
+        self.write_name(name);
+        writeln!(self.text, "{value}").expect("a string takes any text");
     }
 
-    fn write_quoted_field(&mut self, name: &str, value: &str) {
-        self.write_field(name, go::quote(value.as_bytes()));
+    fn write_quoted_field(&mut self, name: &str, value: impl AsRef<[u8]>) {
+        self.write_name(name);
+        go::push_quoted(&mut self.text, value.as_ref());
+        self.text.push('\n');
+    }
+
+    fn write_name(&mut self, name: &str) {
+        self.text.push('"');
+        self.text += name;
+        self.text += "\" : ";
     }
 
     fn write_blank_line(&mut self) {
@@ -157,27 +183,27 @@ impl FieldsWriter {
         self.write_field("RaftTerm", header.raft_term);
     }
 
-    fn write_key_value(&mut self, prefix: &str, kv: &KeyValue) {
-        let name = |name: &str| format!("{prefix}{name}");
-        self.write_field(&name("Key"), go::quote(&kv.key));
-        self.write_field(&name("CreateRevision"), kv.create_revision);
-        self.write_field(&name("ModRevision"), kv.mod_revision);
-        self.write_field(&name("Version"), kv.version);
-        self.write_field(&name("Value"), go::quote(&kv.value));
-        self.write_lease_id(&name("Lease"), kv.lease);
+    fn write_key_value(&mut self, names: &[&str; 6], kv: &KeyValue) {
+        let [key, create_revision, mod_revision, version, value, lease] = names;
+        self.write_quoted_field(key, &kv.key);
+        self.write_field(create_revision, kv.create_revision);
+        self.write_field(mod_revision, kv.mod_revision);
+        self.write_field(version, kv.version);
+        self.write_quoted_field(value, &kv.value);
+        self.write_lease_id(lease, kv.lease);
     }
 
     fn write_put(&mut self, response: &PutResponse) {
         self.write_header(response.header.as_ref());
         if let Some(previous) = &response.prev_kv {
-            self.write_key_value("Prev", previous);
+            self.write_key_value(&PREVIOUS_PAIR_NAMES, previous);
         }
     }
 
     fn write_range(&mut self, response: &RangeResponse) {
         self.write_header(response.header.as_ref());
         for kv in &response.kvs {
-            self.write_key_value("", kv);
+            self.write_key_value(&PAIR_NAMES, kv);
         }
         self.write_field("More", response.more);
         self.write_field("Count", response.count);
@@ -187,7 +213,7 @@ impl FieldsWriter {
         self.write_header(response.header.as_ref());
         self.write_field("Deleted", response.deleted);
         for kv in &response.prev_kvs {
-            self.write_key_value("Prev", kv);
+            self.write_key_value(&PREVIOUS_PAIR_NAMES, kv);
         }
     }
 
@@ -210,9 +236,9 @@ impl FieldsWriter {
         for event in &response.events {
             self.write_field("Type", event.r#type().as_str_name());
             if let Some(previous) = &event.prev_kv {
-                self.write_key_value("Prev", previous);
+                self.write_key_value(&PREVIOUS_PAIR_NAMES, previous);
             }
-            self.write_key_value("", &event.kv.clone().unwrap_or_default());
+            self.write_key_value(&PAIR_NAMES, &event.kv.clone().unwrap_or_default());
         }
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct SkippedChecks {
 
 pub(crate) fn print_examination(examination: &Examination<'_>, is_json: bool) {
     if is_json {
-        return print_text(&kvorum_cli::json::escape_invisible(&format!(
+        return print_text(&kvorum_cli::json::escape_invisible(format!(
             "{}\n",
             to_json(examination)
         )));

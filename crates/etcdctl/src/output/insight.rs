@@ -94,7 +94,7 @@ pub(super) fn headings<const N: usize>(names: [&str; N]) -> Vec<String> {
 }
 
 pub(super) fn print_json(object: ObjectBuilder) {
-    print_text(&json::escape_invisible(&(object.finish() + "\n")));
+    print_text(&json::escape_invisible(object.finish() + "\n"));
 }
 
 /// A rare request must not look like none.

@@ -115,7 +115,7 @@ impl Printer {
         };
         let bytes = match self.format {
             OutputFormat::Simple => simple::render_reply(self, reply),
-            OutputFormat::Json => escape_invisible(&json::render_reply(self, reply)).into_bytes(),
+            OutputFormat::Json => escape_invisible(json::render_reply(self, reply)).into_bytes(),
             OutputFormat::Fields => supported("fields", fields::render_reply(self, reply))?,
             OutputFormat::Protobuf => protobuf::render_reply(reply)?,
             OutputFormat::Table => supported("table", table::render_reply(reply))?,

@@ -51,7 +51,7 @@ pub(crate) fn fields_to_json(changes: &[FieldChange<'_>]) -> String {
 }
 
 fn to_safe_json(value: &Value<'_>) -> String {
-    json::escape_invisible(&value.to_string())
+    json::escape_invisible(value.to_string())
 }
 
 /// Cuts a text so that the character at `position` stays visible.

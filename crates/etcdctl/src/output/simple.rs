@@ -4,7 +4,7 @@
 
 use std::io::Write as _;
 
-use kvorum_cli::print_stderr;
+use kvorum_cli::{go, print_stderr};
 use kvorum_client::PermissionType;
 use kvorum_proto::authpb::Permission;
 use kvorum_proto::etcdserverpb::response_op::Response;
@@ -264,7 +264,7 @@ fn write_key_value(printer: &Printer, out: &mut Vec<u8>, kv: &KeyValue) {
     let mut text = |bytes: &[u8]| {
         if printer.hex {
             for byte in bytes {
-                let _ = write!(out, "\\x{byte:02x}");
+                out.extend_from_slice(go::hex_escape(*byte).as_bytes());
             }
         } else {
             out.extend_from_slice(bytes);

@@ -29,7 +29,7 @@ pub(crate) fn print_status(
             object["can_stop"] =
                 json!({ "name": name, "safe": obstacle.is_none(), "reason": obstacle });
         }
-        return print_text(&json::escape_invisible(&format!("{object}\n")));
+        return print_text(&json::escape_invisible(format!("{object}\n")));
     }
     let mut text = render_members(&overview.members) + &describe_skipped(skipped);
     text += &match overview.can_lose {

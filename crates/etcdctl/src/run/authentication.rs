@@ -2,7 +2,7 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/auth_command.go`, `user_command.go`, `role_command.go`.
 
-use std::io::BufRead as _;
+use std::io::ErrorKind;
 
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
@@ -169,9 +169,13 @@ pub(crate) async fn user_revoke_role(mut line: ParsedArgs) -> Result<(), Command
 /// Prompts for a new password twice or, with `--interactive=false`, takes the first word on stdin.
 async fn read_new_password(line: &ParsedArgs, user: &str) -> Result<String, CommandError> {
     if !line.bool_flag("interactive") {
-        let mut text = Vec::new();
-        // Without input the password is empty; the server decides whether that is allowed.
-        let _ = std::io::stdin().lock().read_until(b'\n', &mut text);
+        let text = match crate::stdin::read_line(crate::stdin::SHORT_LINE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                return refuse(error.to_string());
+            }
+            // Without input the password is empty; the server decides whether that is allowed.
+            read => read.unwrap_or_default(),
+        };
         let mut words = text.split(u8::is_ascii_whitespace);
         let first = words.find(|word| !word.is_empty());
         return password_from_utf8(first.unwrap_or_default());

@@ -3,7 +3,6 @@
 //! Source: v3.7.1 `etcdctl/ctlv3/command/put_command.go`, `get_command.go`, `del_command.go`,
 //! `compaction_command.go`.
 
-use std::io::Read as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use super::{is_serializable, load_settings, load_settings_and_connect_with_timeo
 use crate::failure::from_client_error;
 use crate::output::{OutputFormat, PrintableReply, Printer};
 use crate::settings::GlobalSettings;
+use crate::stdin;
 use kvorum_cli::failure::{ERROR, refuse};
 use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
 
@@ -23,7 +23,9 @@ use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
 const DELETE_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
-    let request = put_request(&line, read_stdin)?;
+    let request = put_request(&line, || {
+        stdin::read_value(stdin::request_input_bytes_max(&line))
+    })?;
     let settings = load_settings(&mut line).await?;
     let (printer, client) = (settings.printer, settings.connect_for_keys().await?);
     let response = match fence_from_flag(&line, &client).await? {
@@ -36,7 +38,7 @@ pub(crate) async fn put(mut line: ParsedArgs) -> Result<(), CommandError> {
 /// Builds the put request. `input` supplies the value if it is not an argument.
 pub(super) fn put_request(
     line: &ParsedArgs,
-    input: impl FnOnce() -> Option<Vec<u8>>,
+    input: impl FnOnce() -> Result<Option<Vec<u8>>, CommandError>,
 ) -> Result<PutRequest, CommandError> {
     let usage = || {
         CommandError::bad_arguments(
@@ -50,7 +52,7 @@ pub(super) fn put_request(
             return refuse("put command needs only 1 argument when 'ignore-value' is set");
         }
         [key] if ignore_value => (key, Bytes::new()),
-        [key] => (key, Bytes::from(input().ok_or_else(usage)?)),
+        [key] => (key, Bytes::from(input()?.ok_or_else(usage)?)),
         [key, value, ..] => (key, Bytes::from(value.clone())),
     };
     let lease = go::parse_int(line.string_flag("lease"), 16).map_err(|error| {
@@ -64,13 +66,6 @@ pub(super) fn put_request(
         ignore_value,
         ignore_lease: line.bool_flag("ignore-lease"),
     })
-}
-
-/// Reads all of stdin. Returns `None` if it is empty or unreadable.
-pub(crate) fn read_stdin() -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    std::io::stdin().lock().read_to_end(&mut bytes).ok()?;
-    (!bytes.is_empty()).then_some(bytes)
 }
 
 /// Reads with one request, as etcd's tool does.

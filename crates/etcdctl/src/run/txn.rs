@@ -2,8 +2,6 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/txn_command.go`.
 
-use std::io::BufRead as _;
-
 use kvorum_client::{
     CompareResult, Operation, Txn, compare_create_revision, compare_lease, compare_mod_revision,
     compare_value, compare_version,
@@ -14,6 +12,7 @@ use super::{keys, load_settings};
 use crate::failure::from_client_error;
 use crate::flags::READ_FLAGS;
 use crate::output::PrintableReply;
+use crate::stdin;
 use kvorum_cli::failure::INVALID_INPUT;
 use kvorum_cli::words::{split_comparison, split_quoted_words};
 use kvorum_cli::{
@@ -34,17 +33,17 @@ pub(crate) async fn run_txn<A: 'static>(
             print_text(text);
         }
     };
-    let mut txn = Txn::new();
+    let (mut txn, bytes_max) = (Txn::new(), stdin::request_input_bytes_max(&line));
     prompt("compares:\n");
-    while let Some(text) = read_section_line()? {
+    while let Some(text) = read_section_line(bytes_max)? {
         txn = txn.when(parse_comparison(&text).map_err(invalid_input_error)?);
     }
     prompt("success requests (get, put, del):\n");
-    while let Some(text) = read_section_line()? {
+    while let Some(text) = read_section_line(bytes_max)? {
         txn = txn.and_then(parse_operation(tool, &text).await?);
     }
     prompt("failure requests (get, put, del):\n");
-    while let Some(text) = read_section_line()? {
+    while let Some(text) = read_section_line(bytes_max)? {
         txn = txn.or_else(parse_operation(tool, &text).await?);
     }
     let response = client.txn(&txn.build()).await.map_err(from_client_error)?;
@@ -56,10 +55,9 @@ fn invalid_input_error(message: String) -> CommandError {
 }
 
 /// Reads one txn line from stdin; returns `None` at the empty line that ends the section.
-fn read_section_line() -> Result<Option<Vec<u8>>, CommandError> {
-    let mut text = Vec::new();
-    let read = std::io::stdin().lock().read_until(b'\n', &mut text);
-    read.map_err(|error| invalid_input_error(error.to_string()))?;
+fn read_section_line(bytes_max: usize) -> Result<Option<Vec<u8>>, CommandError> {
+    let text =
+        stdin::read_line(bytes_max).map_err(|error| invalid_input_error(error.to_string()))?;
     if !text.ends_with(b"\n") {
         return Err(invalid_input_error("EOF".to_owned()));
     }
@@ -153,7 +151,7 @@ async fn parse_operation<A: 'static>(
     }
     match command.name() {
         // Stdin holds the transaction, so it cannot supply the put's value.
-        "put" => Ok(keys::put_request(&line, || None)?.into()),
+        "put" => Ok(keys::put_request(&line, || Ok(None))?.into()),
         "get" => Ok(keys::range_request_from_args(&line)?.into()),
         _ => Ok(keys::delete_request_with_range_warning(&line).await?.into()),
     }

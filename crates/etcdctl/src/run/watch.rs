@@ -2,8 +2,6 @@
 //!
 //! Source: v3.7.1 `etcdctl/ctlv3/command/watch_command.go`.
 
-use std::io::{self, BufRead as _};
-
 use kvorum_client::{Client, Error, KeyRange, Watcher};
 use kvorum_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kvorum_proto::mvccpb::Event;
@@ -272,9 +270,14 @@ async fn run_interactive_watch(
 fn spawn_stdin_line_reader() -> UnboundedReceiver<Result<Vec<u8>, String>> {
     let (sender, receiver) = unbounded_channel();
     std::thread::spawn(move || {
-        for line in io::stdin().lock().split(b'\n') {
-            let line = line.map_err(|error| error.to_string());
-            if sender.send(line).is_err() {
+        loop {
+            let line = match crate::stdin::read_line(crate::stdin::SHORT_LINE_BYTES_MAX) {
+                Ok(line) if line.is_empty() => break,
+                Ok(line) => Ok(line.strip_suffix(b"\n").unwrap_or(&line).to_vec()),
+                Err(error) => Err(error.to_string()),
+            };
+            let has_failed = line.is_err();
+            if sender.send(line).is_err() || has_failed {
                 break;
             }
         }

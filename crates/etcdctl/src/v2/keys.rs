@@ -13,8 +13,8 @@ use super::text::{
     canonical_path, encode_form_value, json_array_items, json_str, percent_encode_url_path,
     plain_error, prefixed_error, print_line,
 };
-use crate::run::keys::read_stdin;
 use crate::run::user_command;
+use crate::stdin;
 
 const NOT_A_V2_SERVER: &str =
     "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint";
@@ -62,7 +62,10 @@ pub(super) async fn run_key_command(
         form.push(format!("ttl={}", line.int_flag("ttl")));
     }
     if matches!(verb, "mk" | "set" | "update") {
-        let value = line.arguments.get(1).cloned().or_else(read_stdin);
+        let value = match line.arguments.get(1) {
+            Some(value) => Some(value.clone()),
+            None => stdin::read_value(stdin::INPUT_BYTES_MAX)?,
+        };
         let value = value.ok_or_else(|| prefixed_error(ERROR, "value required"))?;
         form.push(format!("value={}", encode_form_value(&value)));
     }

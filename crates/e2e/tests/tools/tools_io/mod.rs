@@ -4,6 +4,7 @@
 mod bytes;
 mod commands;
 mod files;
+mod limits;
 mod snapshots;
 
 use std::ffi::OsStr;

@@ -17,6 +17,7 @@ use crate::failure::from_client_error;
 use crate::output::changes::count_keys;
 use crate::run::{if_lock, load_settings};
 use crate::signals::ShutdownSignal;
+use crate::stdin::request_input_bytes_max;
 
 /// Below the default of `--max-request-bytes`.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -107,9 +108,8 @@ fn read_input(
         |problem: String| CommandError::error(format!("{name}: {problem}\nNothing was written."));
     let (prefix, dest_prefix) = (line.bytes_flag("prefix"), line.bytes_flag("dest-prefix"));
     let mut writes = new_queue(line);
-    let request_bytes_max = usize::try_from(line.int_flag("max-request-bytes")).unwrap_or(0);
     let mut number = 0;
-    for_each_object(reader, request_bytes_max, invalid, |object| {
+    for_each_object(reader, request_input_bytes_max(line), invalid, |object| {
         number += 1;
         let pair = line::decode(&object)
             .map_err(|problem| invalid(format!("object {number}: {problem}")))?;

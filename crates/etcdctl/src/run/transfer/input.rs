@@ -9,10 +9,6 @@ use serde_json::Deserializer;
 
 use super::line::Fields;
 
-/// The longest object, unless the user allows larger requests. No server accepts that much by default.
-const OBJECT_BYTES_MAX: usize = 64 << 20;
-/// JSON writes a control character as `\u0001`.
-const ESCAPE_BYTES_MAX: usize = 6;
 /// A longer line is read in parts.
 const PART_BYTES_MAX: u64 = 64 << 10;
 /// The beginnings of the lines that a successful `export` prints beside its keys. They are in the file if it was made
@@ -25,13 +21,13 @@ const MESSAGES: [&str; 5] = [
     r#"{"level":"warn","ts":"#,
 ];
 
-/// Gives `take` each object of `source`. `request_bytes_max` is the value of `--max-request-bytes`, or 0.
+/// Gives `take` each object of `source`. None may be longer than about `object_bytes_max`.
 ///
 /// # Errors
 /// That of `take`, or the result of `invalid` for a problem with the input.
 pub(super) fn for_each_object<E>(
     source: impl Read,
-    request_bytes_max: usize,
+    object_bytes_max: usize,
     invalid: impl Fn(String) -> E,
     mut take: impl FnMut(Fields) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -44,7 +40,7 @@ pub(super) fn for_each_object<E>(
         part: Cursor::default(),
         line_number: 0,
         object_bytes: &object_bytes,
-        object_bytes_max: OBJECT_BYTES_MAX.max(request_bytes_max.saturating_mul(ESCAPE_BYTES_MAX)),
+        object_bytes_max,
     };
     for object in Deserializer::from_reader(BufReader::new(reader)).into_iter() {
         object_bytes.set(0);
@@ -129,6 +125,7 @@ mod tests {
 
     use super::super::line::{decode, encode};
     use super::*;
+    use crate::stdin::INPUT_BYTES_MAX;
 
     const KEYS: &str = "{\"key\":\"/a\",\"value\":\"é\"}\n{\"key\":\"/b\",\"value\":\"é\"}\n";
 
@@ -139,7 +136,7 @@ mod tests {
             count += 1;
             Ok(())
         };
-        for_each_object(source, 0, |problem| problem, take).map(|()| count)
+        for_each_object(source, INPUT_BYTES_MAX, |problem| problem, take).map(|()| count)
     }
 
     #[test]
@@ -209,7 +206,7 @@ mod tests {
             let read = |bytes: &[u8]| {
                 let mut found = Vec::new();
                 let take = |object| decode(&object).map(|pair| found.push(pair));
-                for_each_object(bytes, 0, |problem| problem, take).map(|()| found)
+                for_each_object(bytes, INPUT_BYTES_MAX, |problem| problem, take).map(|()| found)
             };
             assert!(
                 read(file.as_bytes()).is_ok_and(|it| it == pairs),

@@ -82,7 +82,7 @@ pub(super) fn encode(pair: &KeyValue) -> String {
         "value",
         &pair.value,
     );
-    json::escape_invisible(&object.bool_field("leased", pair.lease != 0).finish()) + "\n"
+    json::escape_invisible(object.bool_field("leased", pair.lease != 0).finish()) + "\n"
 }
 
 /// The lease of the result is 1 if the key had any.
