@@ -173,15 +173,49 @@ pub struct SavedHashes {
 }
 
 impl SavedHashes {
-    /// Whether the put at `at` is known to have survived the last compaction. If not, only the index can tell.
-    pub(crate) fn has_live_put(&self, at: Revision) -> bool {
-        let next = self
-            .segments
-            .partition_point(|it| it.1.last_revision() < at);
-        let found = self.segments.get(next).filter(|_| self.are_deaths_marked);
-        found.is_some_and(|(_, it, blocks)| {
-            it.first_revision() <= at && blocks.is_live(it.lower_bound(at))
-        })
+    /// Returns a reader for a pass over the records.
+    pub(crate) fn live_puts(&self) -> LivePuts<'_> {
+        let segments = match self.are_deaths_marked {
+            true => &self.segments[..],
+            false => &[],
+        };
+        LivePuts {
+            segments,
+            next_row: 0,
+        }
+    }
+}
+
+/// Tells which puts have survived the last compaction, for ascending revisions.
+pub(crate) struct LivePuts<'a> {
+    /// The first one has the last revision that was asked for, or later ones.
+    segments: &'a [(u64, Segment, BlockHashes)],
+    /// The row after that of the last revision. It is usually the next one asked for, which saves a search.
+    next_row: usize,
+}
+
+impl LivePuts<'_> {
+    /// Whether the put at `at` is known to have survived. If not, only the index can tell.
+    pub(crate) fn has(&mut self, at: Revision) -> bool {
+        while let [(_, segment, blocks), later @ ..] = self.segments {
+            if segment.last_revision() < at {
+                (self.segments, self.next_row) = (later, 0);
+                continue;
+            }
+            if at < segment.first_revision() {
+                break;
+            }
+            let is_next =
+                self.next_row < segment.change_count() && segment.revision_at(self.next_row) == at;
+            let row = if is_next {
+                self.next_row
+            } else {
+                segment.lower_bound(at)
+            };
+            self.next_row = row + 1;
+            return blocks.is_live(row);
+        }
+        false
     }
 }
 

@@ -1,4 +1,4 @@
-//! Combines the CRCs of two byte strings into the CRC of their concatenation.
+//! The CRC of a concatenation: of many short strings, or of two whose CRCs are known.
 //!
 //! A CRC is the remainder of a polynomial division over GF(2). Appending n bytes multiplies the remainder by
 //! x^(8n) and adds the remainder of those bytes. The initial and final bit inversions cancel out.
@@ -13,6 +13,40 @@ const ONE: u32 = 1 << 31;
 
 /// The polynomial x^8, by which a CRC is multiplied when one byte is appended.
 const BYTE: u32 = ONE >> 8;
+
+/// The CRC instruction runs three streams in parallel, but only on long inputs.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// Computes the CRC-32C of many short strings, by gathering them into long ones.
+#[derive(Debug)]
+pub struct BufferedCrc {
+    /// The CRC of all bytes before `buffer`.
+    crc: u32,
+    buffer: Vec<u8>,
+}
+
+impl BufferedCrc {
+    /// Continues after bytes whose CRC is `crc`; 0 for none.
+    pub fn after(crc: u32) -> Self {
+        let buffer = Vec::with_capacity(BUFFER_BYTES);
+        Self { crc, buffer }
+    }
+
+    /// Adds the next string.
+    pub fn append(&mut self, bytes: &[u8]) {
+        if self.buffer.len() + bytes.len() <= BUFFER_BYTES {
+            self.buffer.extend_from_slice(bytes);
+        } else {
+            self.crc = crc32c::crc32c_append(self.value(), bytes);
+            self.buffer.clear();
+        }
+    }
+
+    /// The CRC of all strings so far.
+    pub fn value(&self) -> u32 {
+        crc32c::crc32c_append(self.crc, &self.buffer)
+    }
+}
 
 /// Returns the CRC-32C of a concatenation, given the CRCs of both parts and the length of the second.
 pub(crate) fn crc_of_concatenation(front: u32, back: u32, back_bytes: u64) -> u32 {
@@ -57,6 +91,17 @@ const fn multiply_polynomials(mut a: u32, mut b: u32) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn buffered_crc_equals_crc_of_concatenation() {
+        let message: Vec<u8> = (0..3 * BUFFER_BYTES).map(|n| (n * n / 7) as u8).collect();
+        for length in [1, 17, 3000, BUFFER_BYTES, BUFFER_BYTES + 1] {
+            let (front, back) = message.split_at(5);
+            let mut crc = BufferedCrc::after(crc32c::crc32c(front));
+            back.chunks(length).for_each(|part| crc.append(part));
+            assert_eq!(crc.value(), crc32c::crc32c(&message), "{length}");
+        }
+    }
 
     #[test]
     fn combined_crc_equals_crc_of_concatenation() {

@@ -23,10 +23,11 @@ use std::sync::Arc;
 use kvorum_storage::bolt::schema::RevisionKey;
 use kvorum_storage::segment::SegmentDamage;
 
-use crate::crc;
+use crate::crc::{self, BufferedCrc};
 use crate::index::{KeyHistory, KeyIndex};
+use crate::record::RecordSummary;
 use crate::record_log::RecordLog;
-use crate::{KvRecord, Revision};
+use crate::{KvRecord, PREFETCH_KEYS_MAX, Revision};
 
 /// The name of etcd's key bucket, which is hashed first.
 const BUCKET: &[u8] = b"key";
@@ -73,39 +74,79 @@ impl HashKvBuilder {
         }
     }
 
+    /// Tells the builder that some key is visible at its revision. That saves the index lookups and the second hash
+    /// which it would need until it meets that key's record.
+    pub(crate) fn expect_visible_key(&mut self) {
+        self.hash_if_none_visible = None;
+    }
+
     /// Adds the next record to the hash, unless HashKV excludes it. It must be at or below the hash's
     /// revision. A key that compaction has removed is missing from the index.
     pub(crate) fn add_record(&mut self, record: &KvRecord, index: &KeyIndex) {
-        let main = record.mod_revision().main;
-        let old = main <= self.compacted;
-        let mut visible = false;
-        if old || self.hash_if_none_visible.is_some() {
-            let Some(history) = index.history(record.key()) else {
-                return;
-            };
-            if !history.survives_compaction(
-                record.mod_revision(),
-                record.is_tombstone(),
-                self.compacted,
-            ) {
-                return;
-            }
-            visible = self.is_visible(record, history);
-            if visible {
-                self.hash_if_none_visible = None;
-            }
-        }
-        if main == self.compacted && record.is_tombstone() {
+        let (at, record) = (record.mod_revision(), record.summary());
+        let history = self.needs_history(at).then(|| index.history(record.key));
+        if !self.admit(at, &record, history.flatten()) {
             return;
         }
-        if !old || visible {
-            match &mut self.segment_hash {
-                Some(section) => section.append(record),
-                None => self.visible_hash = add_record_to_crc(self.visible_hash, record).0,
-            }
+        match &mut self.segment_hash {
+            Some(section) => section.append(at, &record),
+            None => self.visible_hash = add_record_to_crc(self.visible_hash, at, &record).0,
+        }
+    }
+
+    /// Whether the index decides about the record at `at`. If not, it decides about no later one either.
+    fn needs_history(&self, at: Revision) -> bool {
+        at.main <= self.compacted || self.needs_every_record()
+    }
+
+    /// Returns whether the caller must add the next record to the visible hash. `history` is that of the record's key,
+    /// where [`Self::needs_history`] asks for it.
+    fn admit(
+        &mut self,
+        at: Revision,
+        record: &RecordSummary<'_>,
+        history: Option<&KeyHistory>,
+    ) -> bool {
+        if !self.needs_history(at) {
+            return true;
+        }
+        let survives =
+            |it: &&KeyHistory| it.survives_compaction(at, record.is_tombstone, self.compacted);
+        let Some(history) = history.filter(survives) else {
+            return false;
+        };
+        let is_visible = self.is_visible(at, record.is_tombstone, history);
+        if is_visible {
+            self.hash_if_none_visible = None;
+        }
+        if at.main == self.compacted && record.is_tombstone {
+            return false;
         }
         if let Some(hash) = &mut self.hash_if_none_visible {
-            *hash = add_record_to_crc(*hash, record).0;
+            *hash = add_record_to_crc(*hash, at, record).0;
+        }
+        at.main > self.compacted || is_visible
+    }
+
+    /// Adds up to [`PREFETCH_KEYS_MAX`] records to `visible`, which stands in for the builder's visible hash.
+    fn add_group(
+        &mut self,
+        group: &[(Revision, RecordSummary<'_>)],
+        index: &KeyIndex,
+        visible: &mut BufferedCrc,
+    ) {
+        let mut found = [None; PREFETCH_KEYS_MAX];
+        if group.first().is_some_and(|(at, _)| self.needs_history(*at)) {
+            let keys: [&[u8]; PREFETCH_KEYS_MAX] =
+                std::array::from_fn(|at| group[at.min(group.len() - 1)].1.key);
+            found = index.prefetch(&keys[..group.len()]);
+        }
+        for ((at, record), found) in group.iter().zip(&found) {
+            if self.admit(*at, record, found.map(|(history, _)| history)) {
+                let (key, length) = revision_key(*at, record.is_tombstone).encode_to_array();
+                visible.append(&key[..length]);
+                visible.append(record.stored);
+            }
         }
     }
 
@@ -151,21 +192,19 @@ impl HashKvBuilder {
 
     /// Whether a record at or below the compacted revision is its key's value at the hash's revision.
     pub(crate) fn is_still_visible(&self, record: &KvRecord, index: &KeyIndex) -> bool {
-        index
-            .history(record.key())
-            .is_some_and(|history| self.is_visible(record, history))
+        index.history(record.key()).is_some_and(|history| {
+            self.is_visible(record.mod_revision(), record.is_tombstone(), history)
+        })
     }
 
     pub(crate) fn compact_revision(&self) -> i64 {
         self.compacted
     }
 
-    fn is_visible(&self, record: &KvRecord, history: &KeyHistory) -> bool {
+    fn is_visible(&self, at: Revision, is_tombstone: bool, history: &KeyHistory) -> bool {
         let newest = history.floor(Revision::end_of(self.revision));
-        let is_newest = newest.is_some_and(|at| at.mod_revision() == record.mod_revision());
-        let shown = !record.is_tombstone()
-            || (self.at_compaction && record.mod_revision().main == self.revision);
-        is_newest && shown
+        let is_newest = newest.is_some_and(|newest| newest.mod_revision() == at);
+        is_newest && (!is_tombstone || (self.at_compaction && at.main == self.revision))
     }
 
     pub(crate) fn finish(mut self) -> HashKv {
@@ -204,18 +243,31 @@ impl<'a> HashKvScan<'a> {
             HashProgress::Finished(hash) => return Ok(Some(*hash)),
             HashProgress::Pending { hasher, next } => (hasher, next),
         };
-        let (end, mut bytes) = (Revision::end_of(hasher.revision), 0);
-        for record in self.log.iter_from(*next) {
-            let record = record?;
-            if record.mod_revision() > end {
+        let (end, mut bytes, mut rest) = (Revision::end_of(hasher.revision), 0, None);
+        hasher.end_segment();
+        let mut visible = BufferedCrc::after(hasher.visible_hash);
+        let mut group = Vec::with_capacity(PREFETCH_KEYS_MAX);
+        for record in self.log.record_summaries(*next) {
+            let (at, record) = record?;
+            if at > end {
                 break;
             }
             if bytes > budget_bytes {
-                *next = record.mod_revision();
-                return Ok(None);
+                rest = Some(at);
+                break;
             }
-            bytes += record.storage_encoding().len();
-            hasher.add_record(&record, self.index);
+            bytes += record.stored.len();
+            group.push((at, record));
+            if group.len() == PREFETCH_KEYS_MAX {
+                hasher.add_group(&group, self.index, &mut visible);
+                group.clear();
+            }
+        }
+        hasher.add_group(&group, self.index, &mut visible);
+        hasher.visible_hash = visible.value();
+        if let Some(rest) = rest {
+            *next = rest;
+            return Ok(None);
         }
         let hash = hasher.clone().finish();
         self.progress = HashProgress::Finished(hash);
@@ -241,8 +293,8 @@ impl SegmentHash {
         (self.hash, self.bytes)
     }
 
-    fn append(&mut self, record: &KvRecord) {
-        let (hash, bytes) = add_record_to_crc(self.hash, record);
+    fn append(&mut self, at: Revision, record: &RecordSummary<'_>) {
+        let (hash, bytes) = add_record_to_crc(self.hash, at, record);
         self.hash = hash;
         self.bytes += bytes as u64;
     }
@@ -261,11 +313,10 @@ impl SegmentHash {
 }
 
 /// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.
-fn add_record_to_crc(hash: u32, record: &KvRecord) -> (u32, usize) {
-    let (key, length) =
-        revision_key(record.mod_revision(), record.is_tombstone()).encode_to_array();
+fn add_record_to_crc(hash: u32, at: Revision, record: &RecordSummary<'_>) -> (u32, usize) {
+    let (key, length) = revision_key(at, record.is_tombstone).encode_to_array();
     let key = &key[..length];
-    let (hash, stored) = (crc32c::crc32c_append(hash, key), record.storage_encoding());
+    let (hash, stored) = (crc32c::crc32c_append(hash, key), record.stored);
     let bytes = key.len() + stored.len();
     (crc32c::crc32c_append(hash, stored), bytes)
 }

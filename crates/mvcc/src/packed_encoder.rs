@@ -38,7 +38,7 @@ impl PackedRunEncoder {
             Stage::Frames(mut frames, mut row) if row < records.len() => {
                 let end = frames.file_bytes() + budget_bytes as u64;
                 while row < records.len() && frames.file_bytes() < end {
-                    frames.push(&records.get(row).to_entry().to_segment_entry());
+                    frames.push(&records.get(row).to_segment_entry());
                     row += 1;
                 }
                 let chunk = frames.take_chunk();
@@ -56,8 +56,8 @@ impl PackedRunEncoder {
                     let Some(row) = order.next() else {
                         return SegmentChunk::Last(footer.finish());
                     };
-                    let entry = records.get(row as usize).to_entry();
-                    footer.push(entry.record.key(), &entry.to_segment_entry().key_row());
+                    let entry = records.get(row as usize).to_segment_entry();
+                    footer.push(entry.key, &entry.key_row());
                 }
                 let chunk = footer.take_chunk();
                 (Stage::Keys(footer, order), chunk)

@@ -10,10 +10,11 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use kvorum_proto::FieldBuffer;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
+use kvorum_storage::segment::SegmentEntry;
 use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
 
 use crate::btree::KeyRef;
@@ -21,13 +22,13 @@ use crate::record_arena::RecordArena;
 use crate::{ChangeMeta, Revision};
 
 /// Field numbers of `mvccpb.KeyValue`.
-mod field {
-    pub(super) const KEY: u32 = 1;
-    pub(super) const CREATE_REVISION: u32 = 2;
-    pub(super) const MOD_REVISION: u32 = 3;
-    pub(super) const VERSION: u32 = 4;
-    pub(super) const VALUE: u32 = 5;
-    pub(super) const LEASE: u32 = 6;
+pub(crate) mod field {
+    pub(crate) const KEY: u32 = 1;
+    pub(crate) const CREATE_REVISION: u32 = 2;
+    pub(crate) const MOD_REVISION: u32 = 3;
+    pub(crate) const VERSION: u32 = 4;
+    pub(crate) const VALUE: u32 = 5;
+    pub(crate) const LEASE: u32 = 6;
 }
 
 /// All field numbers are below 16, so tags take one byte.
@@ -60,6 +61,18 @@ struct DecodedFields {
 }
 
 impl DecodedFields {
+    #[inline]
+    fn of_valid_record(encoded: &[u8], key_end: usize) -> Self {
+        if encoded.is_empty() {
+            return DecodedFields {
+                version: 1,
+                ..DecodedFields::default()
+            };
+        }
+        let fields = DecodedFields::parse(encoded, key_end);
+        fields.expect("a key-value record must decode, as it was validated when created")
+    }
+
     /// Parses [`KvRecord::encoded`] from `key_end` on. Returns `None` if it is malformed.
     fn parse(encoded: &[u8], key_end: usize) -> Option<Self> {
         let mut rest = encoded.get(key_end..)?;
@@ -136,17 +149,32 @@ impl KvRecord {
 
     /// Builds a pair for a `keys_only` range from the index.
     pub(crate) fn without_value(key: KeyRef<'_>, change: &ChangeMeta) -> Self {
-        let (create, version) = (change.create_revision(), change.version());
-        let at = change.mod_revision();
-        KvRecord::new_put(
-            key,
-            b"",
-            change.lease(),
-            create,
-            at,
-            version,
-            &mut RecordArena::unshared(),
-        )
+        let mut encoded = Vec::with_capacity(KvRecord::len_without_value(key, change));
+        KvRecord::encode_without_value(key, change, &mut encoded);
+        KvRecord {
+            encoded: encoded.into(),
+            mod_revision: change.mod_revision(),
+            key_bytes: length_as_u32(key.len()),
+            is_tombstone: false,
+        }
+    }
+
+    /// Appends the encoding of [`KvRecord::without_value`].
+    pub(crate) fn encode_without_value(
+        key: KeyRef<'_>,
+        change: &ChangeMeta,
+        out: &mut impl BufMut,
+    ) {
+        let mut after_key = FieldBuffer::default();
+        after_key.put_nonzero_varint(field::CREATE_REVISION, change.create_revision() as u64);
+        after_key.put_nonzero_varint(field::MOD_REVISION, change.mod_revision().main as u64);
+        after_key.put_nonzero_varint(field::VERSION, change.version() as u64);
+        after_key.put_nonzero_varint(field::LEASE, change.lease().0 as u64);
+        let [key_start, key_end] = key.parts();
+        out.put_slice(&key_prefix(key.len()));
+        out.put_slice(key_start);
+        out.put_slice(key_end);
+        out.put_slice(&after_key);
     }
 
     /// The encoded length of [`KvRecord::without_value`].
@@ -213,14 +241,7 @@ impl KvRecord {
     }
 
     fn decode_fields(&self) -> DecodedFields {
-        if self.encoded.is_empty() {
-            return DecodedFields {
-                version: 1,
-                ..DecodedFields::default()
-            };
-        }
-        let fields = DecodedFields::parse(&self.encoded, self.key_byte_range().end);
-        fields.expect("a key-value record must decode, as it was validated when created")
+        DecodedFields::of_valid_record(&self.encoded, self.key_byte_range().end)
     }
 
     /// The key that was changed.
@@ -330,6 +351,32 @@ impl fmt::Debug for KvRecord {
             )?;
         }
         Ok(())
+    }
+}
+
+/// Describes a valid [`KvRecord::encoded`] to a segment's encoder.
+pub(crate) fn segment_entry(
+    revision: Revision,
+    encoded: &[u8],
+    frees_bytes: u64,
+) -> SegmentEntry<'_> {
+    let (key, rest) = split_key_field(encoded).unwrap_or_default();
+    let key_end = encoded.len() - rest.len();
+    let fields = DecodedFields::of_valid_record(encoded, key_end);
+    let stored_bytes = if fields.version == 0 {
+        key_end
+    } else {
+        encoded.len()
+    };
+    SegmentEntry {
+        revision,
+        key,
+        create_revision: fields.create_revision,
+        version: fields.version,
+        lease: fields.lease,
+        stored_bytes: length_as_u32(stored_bytes),
+        frees_bytes,
+        encoded,
     }
 }
 
@@ -451,7 +498,7 @@ mod tests {
                 13,
                 test_revision(1300),
                 5,
-                &mut RecordArena::unshared(),
+                &mut RecordArena::default(),
             );
             let message = record.to_key_value();
             assert_eq!(record.encoded().as_ref(), message.encode_to_vec());
@@ -478,7 +525,7 @@ mod tests {
         let record = KvRecord::tombstone(
             b"ml/568a1fb6884c105",
             test_revision(3),
-            &mut RecordArena::unshared(),
+            &mut RecordArena::default(),
         );
         let stored = KeyValue {
             key: record.key_bytes(),
@@ -521,7 +568,7 @@ mod tests {
             13,
             Revision::start_of(13),
             1,
-            &mut RecordArena::unshared(),
+            &mut RecordArena::default(),
         );
         assert_eq!(
             record.storage_encoding(),

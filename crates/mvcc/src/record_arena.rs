@@ -12,37 +12,18 @@ const CHUNK_BYTES: usize = 16 << 10;
 const SMALL_BYTES_MAX: usize = 1 << 10;
 
 /// Allocates the bytes of records, one after another from the newest chunk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RecordArena {
     /// The unused part of the arena's newest chunk.
     free: BytesMut,
-    /// Records larger than this get their own allocation.
-    small_bytes_max: usize,
-}
-
-impl Default for RecordArena {
-    fn default() -> Self {
-        Self {
-            free: BytesMut::new(),
-            small_bytes_max: SMALL_BYTES_MAX,
-        }
-    }
 }
 
 impl RecordArena {
-    /// An arena that gives each record its own allocation.
-    pub(crate) fn unshared() -> Self {
-        Self {
-            free: BytesMut::new(),
-            small_bytes_max: 0,
-        }
-    }
-
     /// Copies `parts` into one buffer.
     #[inline]
     pub(crate) fn concat(&mut self, parts: &[&[u8]]) -> Bytes {
         let length = parts.iter().map(|part| part.len()).sum();
-        if length > self.small_bytes_max {
+        if length > SMALL_BYTES_MAX {
             return parts.concat().into();
         }
         // The capacity is the chunk's free space: bytes split off for earlier records no longer count.

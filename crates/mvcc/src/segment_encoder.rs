@@ -69,7 +69,7 @@ struct LiveRecordMerge {
 
 impl SegmentEncoder {
     pub(crate) fn from_run(id: SegmentId, records: InMemoryRecords) -> Self {
-        let source = match records.packed() {
+        let source = match records.packed().filter(|it| it.has_large_revision) {
             Some(packed) => {
                 SegmentSource::PackedRun(Box::new(PackedRunEncoder::new(id, packed.clone())))
             }
@@ -214,12 +214,12 @@ impl RunEncoder {
             .as_mut()
             .expect("segment encoder called after its last chunk");
         let end = building.file_bytes_before_tables() + budget_bytes.max(1) as u64;
-        for logged in self.records.entries_from(self.next) {
+        for entry in self.records.segment_entries_from(self.next) {
             if building.file_bytes_before_tables() >= end {
-                self.next = logged.record.mod_revision();
+                self.next = entry.revision;
                 return SegmentChunk::Chunk(building.take_chunk());
             }
-            building.push(&logged.to_segment_entry());
+            building.push(&entry);
         }
         let whole = self.builder.take().map(|builder| builder.finish());
         SegmentChunk::Last(whole.unwrap_or_default())

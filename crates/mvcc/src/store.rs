@@ -94,34 +94,38 @@ impl Store {
         key: &[u8],
         make_record: impl FnOnce(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
     ) -> KvRecord {
-        let (view, arena) = (&mut self.view, &mut self.record_arena);
-        let AppendedChange {
-            record,
-            change,
-            previous,
-        } = view
-            .index
-            .append_change(key, |previous| make_record(previous, arena));
-        // Compacting past this record frees the previous put and, if it is a tombstone, the record itself.
-        let mut frees_bytes = previous
-            .filter(|previous| !previous.is_tombstone())
-            .map_or(0, |previous| previous.quota_bytes());
-        if change.is_tombstone() {
-            frees_bytes += change.quota_bytes();
-        }
-        view.sizes.grow(change.quota_bytes());
-        self.append_to_log(record.clone(), &change, frees_bytes);
-        record
-    }
-
-    pub(crate) fn append_to_log(&mut self, record: KvRecord, change: &ChangeMeta, frees: u64) {
+        let (AppendedChange { record, change, .. }, frees_bytes) =
+            self.append_to_index(key, make_record);
         // A run is sealed only between revisions, so a large one overfills it.
         if self.segments.is_active_run_full() {
             self.view.log.pack_active_run(&record);
         }
         self.segments
-            .add_record_to_active_run_size(change, record.encoded().len());
-        self.view.log.append(record, frees);
+            .add_record_to_active_run_size(&change, record.encoded().len());
+        self.view.log.append(record.clone(), frees_bytes);
+        record
+    }
+
+    /// The first half of [`Store::append_record`]. Also returns the bytes that a compaction past the record will free.
+    #[inline]
+    pub(crate) fn append_to_index(
+        &mut self,
+        key: &[u8],
+        make_record: impl FnOnce(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
+    ) -> (AppendedChange, u64) {
+        let (view, arena) = (&mut self.view, &mut self.record_arena);
+        let appended = view
+            .index
+            .append_change(key, |previous| make_record(previous, arena));
+        // Compacting past this record frees the previous put and, if it is a tombstone, the record itself.
+        let mut frees_bytes = (appended.previous)
+            .filter(|previous| !previous.is_tombstone())
+            .map_or(0, |previous| previous.quota_bytes());
+        if appended.change.is_tombstone() {
+            frees_bytes += appended.change.quota_bytes();
+        }
+        view.sizes.grow(appended.change.quota_bytes());
+        (appended, frees_bytes)
     }
 
     /// Panics if an invariant is violated or a segment is corrupt. Reads everything, so it is meant for tests

@@ -10,6 +10,7 @@
 
 use kvorum_storage::segment::SegmentDamage;
 
+use crate::block_hashes::LivePuts;
 use crate::btree::KeyRef;
 use crate::hash::{HashKvBuilder, HashKvScan, HashProgress, RecentCompactionHashes};
 use crate::index::KeyIndex;
@@ -322,18 +323,21 @@ impl View {
         &'a self,
         hashes: &'a SavedHashes,
     ) -> impl Iterator<Item = Result<DbRecord<'a>, SegmentDamage>> {
-        self.log.record_summaries().filter_map(move |summary| {
-            let (at, summary) = match summary {
-                Ok(summary) => summary,
-                Err(damage) => return Some(Err(damage)),
-            };
-            let exists = self.is_kept(at, &summary, hashes);
-            exists.then_some(Ok(DbRecord {
-                mod_revision: at,
-                is_tombstone: summary.is_tombstone,
-                pair: summary.stored,
-            }))
-        })
+        let mut live = hashes.live_puts();
+        self.log
+            .record_summaries(Revision::default())
+            .filter_map(move |summary| {
+                let (at, summary) = match summary {
+                    Ok(summary) => summary,
+                    Err(damage) => return Some(Err(damage)),
+                };
+                let exists = self.is_kept(at, &summary, &mut live);
+                exists.then_some(Ok(DbRecord {
+                    mod_revision: at,
+                    is_tombstone: summary.is_tombstone,
+                    pair: summary.stored,
+                }))
+            })
     }
 
     /// Returns the sizes of [`View::db_records`]. Skips checksums, so sizes may be wrong for records that
@@ -342,6 +346,7 @@ impl View {
         &self,
         hashes: &SavedHashes,
     ) -> impl Iterator<Item = Result<DbRecordLength, SegmentDamage>> {
+        let mut live = hashes.live_puts();
         self.log
             .record_lengths(self.compacted)
             .filter_map(move |item| {
@@ -356,7 +361,7 @@ impl View {
                     }
                     Err(damage) => return Some(Err(damage)),
                 };
-                let exists = self.is_kept(at, &summary, hashes);
+                let exists = self.is_kept(at, &summary, &mut live);
                 exists.then_some(Ok(DbRecordLength {
                     is_tombstone: summary.is_tombstone,
                     pair_bytes: summary.stored.len(),
@@ -364,10 +369,10 @@ impl View {
             })
     }
 
-    fn is_kept(&self, at: Revision, record: &RecordSummary<'_>, hashes: &SavedHashes) -> bool {
+    fn is_kept(&self, at: Revision, record: &RecordSummary<'_>, live: &mut LivePuts<'_>) -> bool {
         let (index, compacted) = (&self.index, self.compacted);
         // A lookup in revision order misses the CPU cache, and would take longer than the rest of an export.
-        (at.main <= compacted && !record.is_tombstone && hashes.has_live_put(at))
+        (at.main <= compacted && !record.is_tombstone && live.has(at))
             || index.change_survives_compaction(record.key, at, record.is_tombstone, compacted)
     }
 
@@ -414,8 +419,12 @@ impl View {
                     ..0 => revision,
                     _ => self.resolve_read_revision(revision)?,
                 };
+                let mut hasher = HashKvBuilder::new(revision, self.compacted, false);
+                if self.index.iter().any(|(_, it)| it.is_live_at(revision)) {
+                    hasher.expect_visible_key();
+                }
                 HashProgress::Pending {
-                    hasher: HashKvBuilder::new(revision, self.compacted, false),
+                    hasher,
                     next: Revision::default(),
                 }
             }

@@ -1,6 +1,5 @@
 //! Finds out whether a file can be restored.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
 use std::path::Path;
@@ -11,6 +10,8 @@ use kvorum_member::official::MARKER_FIRST_LINE;
 use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::vfs::{OpenMode, OsVfs};
+
+use crate::key_map::KeyMap;
 
 /// Database sizes are multiples of this, so a file's length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;
@@ -130,7 +131,7 @@ pub fn verify_checksum(vfs: &OsVfs, path: &Path) -> Result<Checksum, CheckError>
 ///
 /// # Errors
 /// See [`CheckError`].
-pub fn verify_appended_checksum(path: &Path) -> Result<(), CheckError> {
+fn verify_appended_checksum(path: &Path) -> Result<(), CheckError> {
     let length = std::fs::metadata(path)?.len();
     if has_appended_checksum(length) {
         return verify_checksum(&OsVfs::default(), path).map(drop);
@@ -141,6 +142,23 @@ pub fn verify_appended_checksum(path: &Path) -> Result<(), CheckError> {
         true => Ok(()),
         false => Err(CheckError::Length),
     }
+}
+
+/// Calls `read` while another thread verifies the checksum of the file, if it has one. Returns both results.
+pub fn verify_while_reading<T>(
+    path: &Path,
+    read: impl FnOnce() -> T,
+) -> (Result<(), CheckError>, T) {
+    std::thread::scope(|scope| {
+        let checking = scope.spawn(|| verify_appended_checksum(path));
+        let result = read();
+        (
+            checking
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            result,
+        )
+    })
 }
 
 fn has_appended_checksum(file_bytes: u64) -> bool {
@@ -160,23 +178,22 @@ pub fn newest_revision<S: ReadAt>(file: &BoltReader<S>) -> Result<i64, BackendIm
 }
 
 /// The keys that exist at a snapshot's newest revision, each with the size of its record in bytes.
-type Keys = BTreeMap<Box<[u8]>, u32>;
+type Keys = KeyMap<u32>;
 
 /// The revision of the last change, or 0 without one, and the keys that exist then.
 ///
 /// # Errors
 /// The database is damaged.
 pub fn read_keys<S: ReadAt>(file: &BoltReader<S>) -> Result<(i64, Keys), BackendImportError> {
-    // Each key is a copy. A slice of its record would keep the value in memory.
-    let (mut revision, mut keys) = (0, BTreeMap::new());
-    let mut changes = KeyBucketReader::new(file, "Reading the keys")?;
+    let (mut changes, mut keys) = (
+        KeyBucketReader::new(file, "Reading the keys")?,
+        Keys::default(),
+    );
     while let Some(change) = changes.next()? {
-        revision = change.revision.main;
-        if change.is_tombstone {
-            keys.remove(&change.pair.key[..]);
-        } else {
-            keys.insert(change.pair.key[..].into(), change.stored.len() as u32);
-        }
+        keys.set(
+            change.pair.key,
+            (!change.is_tombstone).then_some(change.stored.len() as u32),
+        );
     }
-    Ok((revision, keys))
+    Ok((changes.last_revision(), keys))
 }

@@ -1,12 +1,14 @@
 //! The file of `snapshot save`: etcd's database, followed by its SHA-256.
 
 mod check;
+mod key_map;
 mod version;
 mod write;
 
 pub use check::{
-    CheckError, Checksum, check_format, newest_revision, read_keys, verify_appended_checksum,
-    verify_checksum,
+    CheckError, Checksum, check_format, newest_revision, read_keys, verify_checksum,
+    verify_while_reading,
 };
+pub use key_map::KeyMap;
 pub use version::FileVersion;
 pub use write::{save, write};

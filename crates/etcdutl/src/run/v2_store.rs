@@ -56,9 +56,9 @@ pub fn run_migrate_v2_keys(line: &ParsedArgs) -> Result<(), CommandError> {
     require_etcd_directory(line)?;
     let database = files::etcd_database_path(&line.path_flag("data-dir"));
     let (file, _lock) = files::open_locked_database(&database, &default_global_flags())?;
-    let first_change = KeyBucketReader::new(&file, "Reading the keys").and_then(|mut it| it.next());
-    let first_change = first_change.map_err(|error| files::file_error(&database, &error))?;
-    if first_change.is_some() {
+    let changes = KeyBucketReader::new(&file, "Reading the keys");
+    let has_changes = changes.and_then(|mut it| Ok(it.next()?.is_some()));
+    if has_changes.map_err(|error| files::file_error(&database, &error))? {
         // v2 indexes become revisions, so the migrated keys would overwrite changes with the same number.
         let text = "cannot migrate v2 keys: the v3 store is not empty";
         return Err(files::file_error(&database, &text));

@@ -77,14 +77,10 @@ impl DatabaseKeys {
     pub(super) fn open(path: &Path, wanted: &Interval) -> Result<Self, CommandError> {
         let version = FileVersion::of(&OsVfs::default(), path);
         let file = lock_against_etcd(path)?;
-        let (checked, scanned) = std::thread::scope(|scope| {
-            let checking = scope.spawn(|| kvorum_snapshot::verify_appended_checksum(path));
-            let reader = files::open_database(path);
-            let scanned = reader
-                .and_then(|it| scan(&it, wanted).map_err(|error| files::file_error(path, &error)));
-            (checking.join(), scanned)
+        let (checked, scanned) = kvorum_snapshot::verify_while_reading(path, || {
+            scan(&files::open_database(path)?, wanted)
+                .map_err(|error| files::file_error(path, &error))
         });
-        let checked = checked.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         // A wrong checksum explains any damage that the scan has met.
         checked.map_err(|error| files::file_error(path, &error))?;
         let (records, metadata, revision) = scanned?;
@@ -194,17 +190,21 @@ fn scan<S: ReadAt>(
     let metadata = BackendMetadata::read(file)?;
     let (mut reader, mut records) = (KeyBucketReader::new(file, "Reading the keys")?, Vec::new());
     // The record without a key only raises the revision.
-    while let Some(found) = reader.next_wanted(|key| !key.is_empty() && wanted.contains(key))? {
+    let is_wanted = |key: &[u8]| !key.is_empty() && wanted.contains(key);
+    while let Some((found, offset)) = reader.next_wanted(is_wanted)? {
+        if !is_wanted(found.pair.key) {
+            continue;
+        }
         records.push(Record {
-            key: found.pair.key[..].into(),
+            key: found.pair.key.into(),
             revision: found.revision.main,
-            content: match reader.stored_offset() {
+            content: match offset {
                 _ if found.is_tombstone => Content::Deleted,
                 Some(offset) => Content::At {
                     offset,
                     bytes: found.stored.len() as u32,
                 },
-                None => Content::Inline(Box::new(found.stored)),
+                None => Content::Inline(Box::new(Bytes::copy_from_slice(found.stored))),
             },
         });
     }

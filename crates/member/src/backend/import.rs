@@ -12,11 +12,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvorum_mvcc::{NEVER_COMPACTED, REVISION_FIRST, Revision};
+use kvorum_mvcc::{NEVER_COMPACTED, PairRef, REVISION_FIRST, Revision};
 use kvorum_proto::etcdserverpb::AlarmMember;
 use kvorum_proto::ids::{LogIndex, MemberId, Term};
 use kvorum_proto::leasepb;
-use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::schema::{self, RevisionKey, SchemaError};
 use kvorum_storage::bolt::{BoltReadError, BoltReader, PairCursor, ReadAt};
@@ -258,18 +257,20 @@ struct ImportedDowngradeInfo {
     enabled: bool,
 }
 
-/// A record of the `key` bucket.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ImportedRecord {
+/// A record of the `key` bucket, borrowed from its page.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct ImportedRecord<'a> {
     /// The revision of the change.
     pub revision: Revision,
     /// Whether the key was deleted.
     pub is_tombstone: bool,
     /// The key-value pair; only the key for a tombstone. Empty in the marker record written by `snapshot
     /// restore --bump-revision`.
-    pub pair: KeyValue,
+    pub pair: PairRef<'a>,
     /// The encoded pair, as stored in the file.
-    pub stored: Bytes,
+    pub stored: &'a [u8],
+    /// The encoded revision, under which the file has the pair.
+    pub stored_revision: &'a [u8],
 }
 
 /// Reads the key history in revision order, including records of an unfinished compaction.
@@ -308,11 +309,16 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
         clippy::should_implement_trait,
         reason = "each step may fail, which for loops would hide"
     )]
-    pub fn next(&mut self) -> Result<Option<ImportedRecord>, BackendImportError> {
-        self.next_wanted(|_| true)
+    pub fn next(&mut self) -> Result<Option<ImportedRecord<'_>>, BackendImportError> {
+        match self.pairs.advance()? {
+            true => self.read_current().map(Some),
+            false => Ok(None),
+        }
     }
 
-    /// Like [`Self::next`], but skips the records whose key is not wanted, without copying or checking their values.
+    /// Like [`Self::next`], but skips the records whose key is not wanted, without checking their values. A record that
+    /// does not begin with a key is never skipped. Also returns where [`ImportedRecord::stored`] is in the file; see
+    /// [`PairCursor::value_offset`].
     ///
     /// # Errors
     ///
@@ -320,39 +326,41 @@ impl<'r, S: ReadAt> KeyBucketReader<'r, S> {
     pub fn next_wanted(
         &mut self,
         is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Result<Option<ImportedRecord>, BackendImportError> {
-        while let Some((key, value)) = self.pairs.next()? {
-            self.progress.add(value.len());
-            let read = match (leading_key(value), RevisionKey::decode(key)) {
+    ) -> Result<Option<(ImportedRecord<'_>, Option<u64>)>, BackendImportError> {
+        while self.pairs.advance()? {
+            let (key, value) = self.pairs.current();
+            match (leading_key(value), RevisionKey::decode(key)) {
                 (Some(name), Ok(RevisionKey { main, sub, .. })) if !is_wanted(name) => {
-                    Ok((Revision { main, sub }, None))
+                    self.progress.add(value.len());
+                    (self.last, self.number) = (Some(Revision { main, sub }), self.number + 1);
                 }
-                _ => decode_record(key, value, self.last).map(|it| (it.revision, Some(it))),
-            };
-            let (revision, record) = read.map_err(|damage| BackendImportError::Pair {
+                _ => {
+                    let offset = self.pairs.value_offset();
+                    return Ok(Some((self.read_current()?, offset)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_current(&mut self) -> Result<ImportedRecord<'_>, BackendImportError> {
+        let (key, value) = self.pairs.current();
+        self.progress.add(value.len());
+        let record =
+            decode_record(key, value, self.last).map_err(|damage| BackendImportError::Pair {
                 bucket: display_name(schema::KEY),
                 number: self.number,
                 offset: self.pairs.page_offset(),
                 damage,
             })?;
-            (self.last, self.number) = (Some(revision), self.number + 1);
-            if let Some(record) = record.filter(|it| is_wanted(&it.pair.key)) {
-                return Ok(Some(record));
-            }
-        }
-        Ok(None)
+        (self.last, self.number) = (Some(record.revision), self.number + 1);
+        Ok(record)
     }
 
     /// The revision of the last record that was returned or skipped, or 0 before the first.
     #[must_use]
     pub fn last_revision(&self) -> i64 {
         self.last.map_or(0, |revision| revision.main)
-    }
-
-    /// Where [`ImportedRecord::stored`] of the last record is in the file; see [`PairCursor::value_offset`].
-    #[must_use]
-    pub fn stored_offset(&self) -> Option<u64> {
-        self.pairs.value_offset()
     }
 }
 
@@ -364,19 +372,18 @@ fn leading_key(pair: &[u8]) -> Option<&[u8]> {
     rest.get(..length)
 }
 
-fn decode_record(
-    key: &[u8],
-    value: &[u8],
+fn decode_record<'a>(
+    key: &'a [u8],
+    stored: &'a [u8],
     last: Option<Revision>,
-) -> Result<ImportedRecord, InvalidPair> {
+) -> Result<ImportedRecord<'a>, InvalidPair> {
     let RevisionKey {
         main,
         sub,
         tombstone,
     } = RevisionKey::decode(key)?;
     let revision = Revision { main, sub };
-    let stored = Bytes::copy_from_slice(value);
-    let pair = KeyValue::decode(stored.clone())?;
+    let pair = PairRef::decode(stored)?;
     // Bucket order is already checked, but a put and a tombstone could still share a revision.
     if last.is_some_and(|last| last >= revision) {
         return Err(InvalidPair::Contradiction(
@@ -407,6 +414,7 @@ fn decode_record(
         is_tombstone: tombstone,
         pair,
         stored,
+        stored_revision: key,
     })
 }
 

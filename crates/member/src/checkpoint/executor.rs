@@ -231,9 +231,42 @@ impl<V: Vfs> StateJobExecutor<V> {
 
     fn write_segment(
         &self,
-        mut image: SegmentEncoder,
+        image: SegmentEncoder,
         observer: &mut impl JobObserver,
     ) -> Result<StateJobDone, CheckpointFileError> {
+        let id = image.id();
+        if self.write_file(image, observer)?.is_none() {
+            return Ok(StateJobDone::Written { id, segment: None });
+        }
+        let segment = retry_while_short(observer, || self.directory.sync_and_open_segment(id))?;
+        // A manifest may list the segment as soon as this job is reported, so its name must be durable too.
+        retry_while_short(observer, || self.directory.sync_directory())?;
+        Ok(StateJobDone::Written {
+            id,
+            segment: Some(segment),
+        })
+    }
+
+    /// Writes and opens a segment without waiting for the disk. The caller must sync it and the directory before a
+    /// manifest lists it. Returns `None` if it turned out empty.
+    pub(super) fn write_segment_unsynced(
+        &self,
+        image: SegmentEncoder,
+    ) -> Result<Option<Segment>, CheckpointFileError> {
+        let id = image.id();
+        let Some(rest) = self.write_file(image, &mut ThrottlingObserver(|_| ()))? else {
+            return Ok(None);
+        };
+        self.directory.start_writeback(id, rest)?;
+        self.directory.map_segment(id).map(Some)
+    }
+
+    /// Returns the offset from which on the disk has not been asked to write the file, or `None` if there is no file.
+    fn write_file(
+        &self,
+        mut image: SegmentEncoder,
+        observer: &mut impl JobObserver,
+    ) -> Result<Option<u64>, CheckpointFileError> {
         let id = image.id();
         let (mut offset, mut unsynced) = (0, 0);
         loop {
@@ -242,7 +275,7 @@ impl<V: Vfs> StateJobExecutor<V> {
             let (bytes, is_last) = match step {
                 SegmentChunk::Chunk(bytes) => (bytes, false),
                 SegmentChunk::Last(bytes) => (bytes, true),
-                SegmentChunk::Empty => return Ok(StateJobDone::Written { id, segment: None }),
+                SegmentChunk::Empty => return Ok(None),
             };
             for chunk in bytes.chunks(STEP_BYTES) {
                 let mut is_retry = false;
@@ -272,16 +305,9 @@ impl<V: Vfs> StateJobExecutor<V> {
                 observer.on_bytes_written(0);
             }
             if is_last {
-                break;
+                return Ok(Some(offset - unsynced as u64));
             }
         }
-        let segment = retry_while_short(observer, || self.directory.sync_and_open_segment(id))?;
-        // A manifest may list the segment as soon as this job is reported, so its name must be durable too.
-        retry_while_short(observer, || self.directory.sync_directory())?;
-        Ok(StateJobDone::Written {
-            id,
-            segment: Some(segment),
-        })
     }
 }
 

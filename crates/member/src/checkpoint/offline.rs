@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvorum_mvcc::{RecordImportError, Revision, Store};
-use kvorum_proto::mvccpb::KeyValue;
+use kvorum_mvcc::{PairRef, RecordImportError, Revision, Store, StoreImporter, StoreJob};
 use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::Entry;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
@@ -97,51 +96,40 @@ impl<V: Vfs> OfflineState<V> {
         local: LocalIdentity,
         options: ImportOptions,
     ) -> Result<(Self, u64), ImportError> {
-        let mut executor = StateJobExecutor::new(directory.clone());
-        executor.is_offline = !options.is_member_running;
         // A bump compacts all records, and only the last one tells at which revision.
         let mut compacted = imported.compact_revision();
         let is_bumped = options.bump_revision > 0;
         let old_max = if is_bumped { i64::MAX } else { compacted };
-        let (mut store, mut files) = (Store::for_import(old_max), Vec::new());
+        let mut store = Store::new();
         limit_runs(&mut store, options.run_bytes);
         store.set_min_segment_id(options.first_segment);
-        let mut write_runs = |store: &mut Store| -> Result<(), ImportError> {
-            if options.is_member_running && store.has_jobs() {
-                let stored_bytes = files.len() as u64 * options.run_bytes;
-                disk_space::check_space_for_snapshot(
-                    directory.disk_space()?,
-                    stored_bytes,
-                    options.run_bytes,
-                )?;
-            }
-            files.extend(write_sealed_runs(&executor, store)?);
-            Ok(())
-        };
+        let mut importer = StoreImporter::new(store, old_max);
+        let mut segments = ImportedSegments::new(directory.clone(), options);
         let mut reader = KeyBucketReader::new(file, "Importing the database")?;
         let (mut count, mut last, mut next) = (0, 0, reader.next()?);
-        while let Some(record) = next.take_if(|it| it.revision.main <= old_max) {
-            store.import_record(record.revision, record.is_tombstone, &record.pair)?;
-            write_runs(&mut store)?;
-            (count, last, next) = (count + 1, record.revision.main, reader.next()?);
+        while let Some(record) = next.filter(|it| it.revision.main <= old_max) {
+            importer.push(record.revision, record.is_tombstone, &record.pair)?;
+            segments.write_sealed_runs(importer.store_mut())?;
+            (count, last) = (count + 1, record.revision.main);
+            next = reader.next()?;
         }
         if is_bumped {
             last = last.saturating_add(options.bump_revision);
-            store.import_record(Revision::start_of(last), false, &KeyValue::default())?;
+            importer.push(Revision::start_of(last), false, &PairRef::default())?;
             compacted = compacted.max(last);
         }
-        store.seal_active_run();
-        write_runs(&mut store)?;
-        let loaded = store.load_index(compacted);
+        importer.seal();
+        segments.write_sealed_runs(importer.store_mut())?;
+        let loaded = importer.store_mut().load_index(compacted);
         loaded.map_err(|damage| directory.damaged_segment_error(damage))?;
         while let Some(record) = next {
-            store.import_record(record.revision, record.is_tombstone, &record.pair)?;
-            write_runs(&mut store)?;
+            importer.push(record.revision, record.is_tombstone, &record.pair)?;
+            segments.write_sealed_runs(importer.store_mut())?;
             (count, next) = (count + 1, reader.next()?);
         }
-        store.seal_active_run();
-        write_runs(&mut store)?;
-        let apply = Apply::restore(local, imported, store, files);
+        let mut store = importer.finish();
+        segments.write_sealed_runs(&mut store)?;
+        let apply = Apply::restore(local, imported, store, segments.finish()?);
         Ok((Self::new(apply, directory), count))
     }
 
@@ -185,6 +173,62 @@ impl<V: Vfs> OfflineState<V> {
     pub fn into_state(mut self) -> Apply {
         self.apply.set_slices_end_at_sealed_runs(false);
         self.apply
+    }
+}
+
+/// The segments of an import. The disk writes each of them while the next run is filled. A running member syncs them at
+/// once instead, because it must learn of a full disk from the sync, and not from a file that reads back damaged.
+struct ImportedSegments<V> {
+    executor: StateJobExecutor<V>,
+    options: ImportOptions,
+    /// Only the last one may be unsynced.
+    files: Vec<ListedSegment>,
+}
+
+impl<V: Vfs> ImportedSegments<V> {
+    fn new(directory: CheckpointDir<V>, options: ImportOptions) -> Self {
+        let mut executor = StateJobExecutor::new(directory);
+        executor.is_offline = !options.is_member_running;
+        Self {
+            executor,
+            options,
+            files: Vec::new(),
+        }
+    }
+
+    fn write_sealed_runs(&mut self, store: &mut Store) -> Result<(), ImportError> {
+        if self.options.is_member_running && store.has_jobs() {
+            let run_bytes = self.options.run_bytes;
+            let stored_bytes = self.files.len() as u64 * run_bytes;
+            let space = self.executor.directory().disk_space()?;
+            disk_space::check_space_for_snapshot(space, stored_bytes, run_bytes)?;
+            self.files.extend(write_sealed_runs(&self.executor, store)?);
+        }
+        while let Some(job) = store.take_job() {
+            let StoreJob::Write(encoder) = job else {
+                unreachable!("an import merges no segments, so it has none to remove");
+            };
+            self.sync_last()?;
+            let id = encoder.id();
+            let segment = self.executor.write_segment_unsynced(encoder)?;
+            self.files
+                .extend(segment.as_ref().map(ListedSegment::from_segment));
+            store.on_segment_written(id, segment);
+        }
+        Ok(())
+    }
+
+    fn sync_last(&self) -> Result<(), CheckpointFileError> {
+        (self.files.last()).map_or(Ok(()), |it| self.executor.directory().sync_segment(it.id))
+    }
+
+    /// Makes the files and their names durable.
+    fn finish(self) -> Result<Vec<ListedSegment>, CheckpointFileError> {
+        if !self.options.is_member_running && !self.files.is_empty() {
+            self.sync_last()?;
+            self.executor.directory().sync_directory()?;
+        }
+        Ok(self.files)
     }
 }
 

@@ -174,7 +174,7 @@ pub(crate) fn term_at(recovered: &RecoveredRaftState, index: LogIndex) -> Option
 pub(super) fn for_each_record<S: ReadAt>(
     path: &Path,
     reader: &BoltReader<S>,
-    mut visit: impl FnMut(ImportedRecord) -> Result<(), ConversionError>,
+    mut visit: impl FnMut(ImportedRecord<'_>) -> Result<(), ConversionError>,
 ) -> Result<(), ConversionError> {
     let failed = ConversionError::wrap_import_error(path);
     let mut records = match KeyBucketReader::new(reader, "Reading the database") {

@@ -114,9 +114,9 @@ fn descends_from<V: Vfs>(
     let revision = keys.current_revision();
     let mut evidence = Evidence::default();
     for_each_record(&database.path, &database.reader, |record| {
-        let ours = keys.get(&record.pair.key);
+        let ours = keys.get(record.pair.key);
         let ours = ours.map_err(|damage| directory.damaged_segment_error(damage))?;
-        let is_equal = ours.is_some_and(|ours| ours.to_key_value() == record.pair);
+        let is_equal = ours.is_some_and(|ours| record.pair == (&ours.to_key_value()).into());
         evidence.add(keys, &record, is_equal);
         Ok(())
     })?;
@@ -146,13 +146,13 @@ struct Evidence {
 }
 
 impl Evidence {
-    fn add(&mut self, own: &View, record: &ImportedRecord, is_equal: bool) {
+    fn add(&mut self, own: &View, record: &ImportedRecord<'_>, is_equal: bool) {
         let (pair, revision) = (&record.pair, own.current_revision());
         self.last_revision = record.revision.main;
         self.unchanged += usize::from(is_equal);
         // Tombstones and the marker of a revision bump have no create revision.
         if record.revision.main > revision && (1..=revision).contains(&pair.create_revision) {
-            let ours = own.key_metadata(&pair.key);
+            let ours = own.key_metadata(pair.key);
             match ours.is_some_and(|ours| ours.create_revision() == pair.create_revision) {
                 true => self.updated += 1,
                 false => self.foreign += 1,

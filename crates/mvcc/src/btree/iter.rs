@@ -47,6 +47,21 @@ impl<'a, Ks: KeyList, V> Iter<'a, Ks, V> {
         }
     }
 
+    /// Returns the next values of an ascending iterator, up to `count_max` and to the end of a leaf.
+    pub(crate) fn next_values(&mut self, count_max: usize) -> Option<&'a [V]> {
+        assert!(self.ascending, "a slice of values is in ascending order");
+        let mut leaf = self.leaf.filter(|_| count_max > 0)?;
+        if self.at == leaf.values.len() {
+            leaf = self.advance_leaf()?;
+        }
+        let values = &leaf.values[self.at..];
+        let values = &values[..count_max.min(values.len())];
+        self.at += values.len();
+        #[cfg(test)]
+        ENTRIES_YIELDED.with(|count| count.set(count.get() + values.len()));
+        Some(values)
+    }
+
     /// Moves to the neighbouring leaf; `None` at the end of the tree.
     fn advance_leaf(&mut self) -> Option<&'a Leaf<Ks, V>> {
         self.leaf = None;

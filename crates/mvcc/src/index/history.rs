@@ -401,6 +401,21 @@ impl KeyHistory {
         self.live_as_of(Revision::end_of(revision))
     }
 
+    /// Whether [`KeyHistory::live_at`] has a change. Most histories tell that without decoding one.
+    #[inline]
+    pub(crate) fn is_live_at(&self, revision: i64) -> bool {
+        match self {
+            // Keys of mixed ages would make a branch unpredictable.
+            KeyHistory::Inline { main, version, .. } => (*main <= revision) & (*version != 0),
+            // The deltas only overwrite a key that exists.
+            KeyHistory::Array(changes, _) => {
+                newest_at_or_below(changes, Revision::end_of(revision))
+                    .is_some_and(|change| !change.is_tombstone())
+            }
+            _ => self.live_at(revision).is_some(),
+        }
+    }
+
     /// Like [`KeyHistory::live_at`], for a point within a revision.
     pub(crate) fn live_as_of(&self, at: Revision) -> Option<ChangeMeta> {
         if let KeyHistory::Inline {

@@ -200,6 +200,19 @@ impl KeyIndex {
         self.sum_over_interval(interval, |sum| sum.weight)
     }
 
+    /// Counts the keys in an interval that existed at `revision`. Visits all their histories, but none of the keys.
+    pub(crate) fn count_live_at(&self, interval: &Interval, revision: i64) -> i64 {
+        let mut entries = (self.keys).iter_ascending(Bound::Included(interval.start.as_ref()));
+        let (mut left, mut live) = (self.count_including_deleted(interval) as usize, 0);
+        while let Some(histories) = entries.next_values(left) {
+            left -= histories.len();
+            for history in histories {
+                live += i64::from(history.is_live_at(revision));
+            }
+        }
+        live
+    }
+
     pub(crate) fn count_including_deleted(&self, interval: &Interval) -> i64 {
         self.sum_over_interval(interval, |sum| sum.entries)
     }

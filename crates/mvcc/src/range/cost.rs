@@ -40,7 +40,7 @@ impl View {
         };
         let interval = Interval::from_wire(request.key.clone(), request.range_end.clone());
         let keys = self.indexed_keys_in(&interval);
-        // An older revision is counted by visiting the keys or the changes since, whichever are fewer.
+        // An older revision is counted by visiting the keys or the changes since, whichever takes less time.
         let mut visited = match revision == self.current {
             true => 0,
             false => keys.min(self.log.count_records_above_revision(revision) as usize),

@@ -3,13 +3,19 @@
 use kvorum_storage::segment::SegmentDamage;
 
 use crate::interval::IntervalEnd;
-use crate::{Interval, Revision, View};
+use crate::{Interval, Revision, STORE_BASE_BYTES, View};
+
+/// A scan passes this many keys in the time that it takes to read one change and to look up its key.
+/// Tiny in tests, so that their short histories take both ways.
+const KEYS_PER_CHANGE: i64 = if cfg!(test) { 1 } else { 32 };
+
+/// It passes one more in the time that it takes to verify this much of the change's record.
+const RECORD_BYTES_PER_KEY: u64 = 128;
 
 /// Number of keys in an interval at a readable revision.
 ///
 /// The index has the count at the newest revision. For an older one, as in a paginated list during writes,
-/// that count is adjusted by the changes since. The interval is scanned only if it has fewer keys than there
-/// are such changes.
+/// that count is adjusted by the changes since. The interval is scanned instead if that takes less time.
 ///
 /// # Errors
 ///
@@ -27,16 +33,14 @@ pub(super) fn count_keys(
     if revision == view.current {
         return Ok(view.index.count_live(interval));
     }
-    if view.log.count_records_above_revision(revision)
-        < view.index.count_including_deleted(interval)
-    {
+    let record_bytes =
+        view.sizes.in_use_bytes.saturating_sub(STORE_BASE_BYTES) / view.index.totals.changes.max(1);
+    let keys_per_change = KEYS_PER_CHANGE + (record_bytes / RECORD_BYTES_PER_KEY) as i64;
+    let changes = view.log.count_records_above_revision(revision);
+    if changes.saturating_mul(keys_per_change) < view.index.count_including_deleted(interval) {
         return count_by_undoing_changes(view, interval, revision);
     }
-    let live = view
-        .index
-        .iter_ascending(interval)
-        .filter(|(_, history)| history.live_at(revision).is_some());
-    Ok(live.count() as i64)
+    Ok(view.index.count_live_at(interval, revision))
 }
 
 /// Counts keys at a past revision by undoing later changes, starting from the current count. The record log
@@ -57,7 +61,7 @@ fn count_by_undoing_changes(
             history.expect("a key changed after an uncompacted revision must be in the index");
         let newest = history.floor(view.read_point(view.current));
         if newest.is_some_and(|newest| newest.mod_revision() == change.mod_revision()) {
-            count += i64::from(history.live_at(revision).is_some());
+            count += i64::from(history.is_live_at(revision));
             count -= i64::from(!change.is_tombstone());
         }
     }

@@ -3,7 +3,8 @@
 //! The first records are read at once, and the next are located and queued. A list in key order that is longer still
 //! keeps its view and a cursor, from which it refills the queue, so its memory does not depend on its length.
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes, BytesMut};
+use kvorum_proto::FieldBuffer;
 use kvorum_storage::segment::SegmentDamage;
 use prost::encoding::encoded_len_varint;
 
@@ -156,6 +157,29 @@ impl UnreadRecords {
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.cursor.is_none()
     }
+
+    /// If the next pairs have no values, encodes them as `field` straight from the index, until `out` has `bytes_max`.
+    /// Returns false if there are no such pairs.
+    pub(super) fn encode_keys(&mut self, field: u32, out: &mut BytesMut, bytes_max: usize) -> bool {
+        let is_next = |it: &&mut Box<ListCursor>| {
+            it.plan.content != ReturnedFields::Full && self.queue.is_empty()
+        };
+        let Some(cursor) = self.cursor.as_mut().filter(is_next) else {
+            return false;
+        };
+        cursor.advance(|_, (key, change)| {
+            if out.len() >= bytes_max {
+                return false;
+            }
+            let mut prefix = FieldBuffer::default();
+            prefix.put_length_prefix(field, KvRecord::len_without_value(*key, change));
+            out.put_slice(&prefix);
+            KvRecord::encode_without_value(*key, change, out);
+            true
+        });
+        self.cursor.take_if(|cursor| cursor.remaining == 0);
+        true
+    }
 }
 
 impl Iterator for UnreadRecords {
@@ -186,15 +210,26 @@ struct ListCursor {
 
 impl ListCursor {
     fn refill(&mut self, queue: &mut RecordQueue) {
-        let (view, plan, mut built_bytes) = (&self.view, &mut self.plan, 0);
-        plan.fetch_max = self.remaining;
-        let stopped = plan.for_each_match(view, &self.interval, self.at, |pair| {
+        let (fields, mut built_bytes) = (self.plan.content, 0);
+        self.advance(|view, pair| {
             if queue.len() == QUEUED_RECORDS_MAX || built_bytes >= READ_AT_ONCE_BYTES_MAX {
-                return Err(interval_from_key(pair.0, &self.interval, plan.descending));
+                return false;
             }
-            let built = plan.content.build_from_index(&pair);
+            let built = fields.build_from_index(pair);
             built_bytes += built.as_ref().map_or(0, |record| record.encoded().len());
             queue.push(built.map_or_else(|| view.log.locate(&pair.1), LocatedRecord::Memory));
+            true
+        });
+    }
+
+    /// Offers the next pairs to `take`, and stops before the first that it declines.
+    fn advance(&mut self, mut take: impl FnMut(&View, &KeyAndChange<'_>) -> bool) {
+        let (view, plan) = (&self.view, &mut self.plan);
+        plan.fetch_max = self.remaining;
+        let stopped = plan.for_each_match(view, &self.interval, self.at, |pair| {
+            if !take(view, &pair) {
+                return Err(interval_from_key(pair.0, &self.interval, plan.descending));
+            }
             self.remaining -= 1;
             Ok(())
         });

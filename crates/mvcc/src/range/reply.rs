@@ -197,6 +197,11 @@ impl Iterator for RangeReplyChunks {
             return Some(Ok(large));
         }
         while self.buffer.len() < CHUNK_BYTES {
+            if self.read.as_slice().is_empty()
+                && (self.unread).encode_keys(self.pair_field, &mut self.buffer, CHUNK_BYTES)
+            {
+                continue;
+            }
             let record = match self.read.next().map(Ok).or_else(|| self.unread.next()) {
                 Some(Ok(record)) => record,
                 Some(Err(damage)) => return Some(Err(damage)),

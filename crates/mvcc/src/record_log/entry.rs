@@ -4,6 +4,7 @@ use kvorum_storage::segment::SegmentEntry;
 
 use crate::KvRecord;
 use crate::btree::Weighted;
+use crate::record::segment_entry;
 
 #[derive(Clone, Debug)]
 pub(crate) struct RecordLogEntry {
@@ -22,17 +23,10 @@ impl Weighted for RecordLogEntry {
 
 impl RecordLogEntry {
     pub(crate) fn to_segment_entry(&self) -> SegmentEntry<'_> {
-        let record = &self.record;
-        let change = record.change_meta();
-        SegmentEntry {
-            revision: record.mod_revision(),
-            key: record.key(),
-            create_revision: change.create_revision(),
-            version: change.version(),
-            lease: change.lease().0,
-            stored_bytes: record.storage_encoding().len() as u32,
-            frees_bytes: self.frees_bytes,
-            encoded: record.encoded(),
-        }
+        segment_entry(
+            self.record.mod_revision(),
+            self.record.encoded(),
+            self.frees_bytes,
+        )
     }
 }

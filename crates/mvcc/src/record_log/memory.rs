@@ -3,6 +3,8 @@
 use std::ops::{Bound, Range, RangeInclusive};
 use std::sync::Arc;
 
+use kvorum_storage::segment::SegmentEntry;
+
 use super::entry::RecordLogEntry;
 use super::packed::{PackedRecord, PackedRecords};
 use crate::btree::{CowBTree, Iter};
@@ -18,7 +20,7 @@ const UNPACKED_KEY_BYTES_MAX: usize = 512 << 10;
 /// Records in memory, ascending by revision. A clone costs a few reference counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InMemoryRecords {
-    /// The older records of a run that a large revision has overfilled.
+    /// The records of an import, or the older ones of a run that a large revision has overfilled.
     packed: Option<Arc<PackedRecords>>,
     tree: CowBTree<Vec<Revision>, RecordLogEntry>,
 }
@@ -28,14 +30,24 @@ impl InMemoryRecords {
         self.tree.insert(&entry.record.mod_revision(), entry);
     }
 
+    pub(super) fn append_packed(&mut self, entries: &[&RecordLogEntry]) {
+        if !entries.is_empty() {
+            let is_large =
+                |it: &&RecordLogEntry| are_many(it.record.mod_revision().sub, &it.record);
+            let packed = self.pack();
+            packed.has_large_revision |= entries.iter().any(is_large);
+            packed.extend(entries);
+        }
+    }
+
     /// Shrinks the records if the revision of `next` has many, for keys of its length. Afterwards, none may be removed.
     pub(super) fn pack_if_worthwhile(&mut self, next: &KvRecord) {
-        // A packed run is slow to sort, so an ordinary transaction at the end of a run must not cause one.
-        let records = self.tree.totals().entries.min(next.mod_revision().sub);
-        let key_bytes = next.key().len();
-        if records >= UNPACKED_RECORDS_MAX || records as usize * key_bytes >= UNPACKED_KEY_BYTES_MAX
-        {
-            self.pack();
+        // Such a run is slow to sort, so an ordinary transaction at the end of a run must not cause one.
+        if are_many(
+            self.tree.totals().entries.min(next.mod_revision().sub),
+            next,
+        ) {
+            self.pack().has_large_revision = true;
         }
     }
 
@@ -46,12 +58,14 @@ impl InMemoryRecords {
         }
     }
 
-    fn pack(&mut self) {
+    fn pack(&mut self) -> &mut PackedRecords {
         let tree = std::mem::take(&mut self.tree);
         let entries = tree
             .iter_ascending(Bound::Unbounded)
             .map(|(_, entry)| entry);
-        Arc::make_mut(self.packed.get_or_insert_default()).extend(&Vec::from_iter(entries));
+        let packed = Arc::make_mut(self.packed.get_or_insert_default());
+        packed.extend(&Vec::from_iter(entries));
+        packed
     }
 
     /// All records of a sealed run, if they are packed.
@@ -148,14 +162,16 @@ impl InMemoryRecords {
         }
     }
 
-    /// The entries from `start` on, of a run that is not packed.
-    pub(crate) fn entries_from(&self, start: Revision) -> impl Iterator<Item = &RecordLogEntry> {
-        assert!(
-            self.packed.is_none(),
-            "a packed run has no entries to borrow"
-        );
-        let entries = self.tree.iter_ascending(Bound::Included(&start));
-        entries.map(|(_, entry)| entry)
+    /// The records from `start` on, as a segment takes them.
+    pub(crate) fn segment_entries_from(
+        &self,
+        start: Revision,
+    ) -> impl Iterator<Item = SegmentEntry<'_>> {
+        let packed = self.packed.iter();
+        let packed = packed.flat_map(move |it| it.iter_from(it.lower_bound(start)));
+        let unpacked = self.tree.iter_ascending(Bound::Included(&start));
+        (packed.map(PackedRecord::to_segment_entry))
+            .chain(unpacked.map(|(_, it)| it.to_segment_entry()))
     }
 
     pub(super) fn check_invariants(&self) {
@@ -167,6 +183,11 @@ impl InMemoryRecords {
             "the records of a run must be in revision order"
         );
     }
+}
+
+/// Whether this many records, with keys as long as that of `like`, make a large revision.
+fn are_many(records: i64, like: &KvRecord) -> bool {
+    records >= UNPACKED_RECORDS_MAX || records as usize * like.key().len() >= UNPACKED_KEY_BYTES_MAX
 }
 
 /// A position in [`InMemoryRecords`].

@@ -25,7 +25,7 @@ use kvorum_storage::segment::{Segment, SegmentDamage, SegmentId};
 
 use crate::record::RecordSummary;
 use crate::{ChangeMeta, KvRecord, Revision};
-use entry::RecordLogEntry;
+pub(crate) use entry::RecordLogEntry;
 pub(crate) use lengths::LengthOrSummary;
 use lengths::RecordLengthIter;
 pub(crate) use memory::InMemoryRecords;
@@ -67,6 +67,11 @@ impl RecordLog {
             record,
             frees_bytes,
         });
+    }
+
+    /// Appends records that ascend from the last one. The run must then be sealed before a record is removed.
+    pub(crate) fn append_packed(&mut self, entries: &[&RecordLogEntry]) {
+        self.active.append_packed(entries);
     }
 
     /// Shrinks the active run, which must then be sealed before a record is removed.
@@ -129,10 +134,12 @@ impl RecordLog {
             .chain(RunIter::Memory(self.active.iter_from(start)))
     }
 
+    /// Like [`RecordLog::iter_from`], but borrows the records.
     pub(crate) fn record_summaries(
         &self,
+        start: Revision,
     ) -> impl Iterator<Item = Result<(Revision, RecordSummary<'_>), SegmentDamage>> + '_ {
-        self.iter_runs()
+        self.iter_runs(start)
             .flat_map(|mut run| std::iter::from_fn(move || run.next_summary(ChecksumMode::Verify)))
     }
 
@@ -141,13 +148,13 @@ impl RecordLog {
         &self,
         compacted: i64,
     ) -> impl Iterator<Item = Result<LengthOrSummary<'_>, SegmentDamage>> + '_ {
-        self.iter_runs()
+        self.iter_runs(Revision::default())
             .flat_map(move |run| RecordLengthIter::new(run, compacted))
     }
 
-    fn iter_runs(&self) -> impl Iterator<Item = RunIter<'_>> {
-        let start = Revision::default();
-        let sealed = self.sealed.iter().map(move |run| run.iter_from(start));
+    fn iter_runs(&self, start: Revision) -> impl Iterator<Item = RunIter<'_>> {
+        let sealed = self.sealed[self.run_index_for(start)..].iter();
+        let sealed = sealed.map(move |run| run.iter_from(start));
         sealed.chain([RunIter::Memory(self.active.iter_from(start))])
     }
 

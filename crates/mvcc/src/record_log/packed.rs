@@ -1,4 +1,4 @@
-//! A compact form for the records of a revision that outgrows its run.
+//! A compact form for the records of an import, and for those of a revision that outgrows its run.
 //!
 //! One delete can create millions of tombstones, and all must stay in memory until their segment is written. In a tree,
 //! each would take about 90 bytes more than its encoding. Here it takes 16.
@@ -6,15 +6,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvorum_storage::segment::SegmentEntry;
 
 use super::entry::RecordLogEntry;
-use crate::record::RecordSummary;
+use crate::record::{RecordSummary, segment_entry};
 use crate::{KvRecord, Revision};
 
 /// Consecutive records, numbered from 0 as *rows*.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PackedRecords {
     blocks: Vec<Arc<Block>>,
+    /// Whether one revision has so many records that sorting a copy of their keys would take too much memory.
+    pub(crate) has_large_revision: bool,
 }
 
 #[derive(Debug)]
@@ -63,6 +66,17 @@ impl Block {
         }
     }
 
+    fn get(&self, at: usize) -> PackedRecord<'_> {
+        let start = at.checked_sub(1).map_or(0, |before| self.rows[before].end);
+        let row = &self.rows[at];
+        PackedRecord {
+            block: self,
+            revision: self.revision(row),
+            encoded: &self.encoded[start as usize..row.end as usize],
+            frees_bytes: row.frees_bytes.into(),
+        }
+    }
+
     fn revision(&self, row: &Row) -> Revision {
         Revision {
             main: self.first_main + i64::from(row.main_offset),
@@ -84,6 +98,10 @@ impl<'a> PackedRecord<'a> {
     pub(crate) fn summary(self) -> RecordSummary<'a> {
         RecordSummary::parse(self.encoded)
             .expect("a record must parse as it did before it was packed")
+    }
+
+    pub(crate) fn to_segment_entry(self) -> SegmentEntry<'a> {
+        segment_entry(self.revision, self.encoded, self.frees_bytes)
     }
 
     pub(crate) fn to_entry(self) -> RecordLogEntry {
@@ -112,15 +130,14 @@ impl PackedRecords {
 
     pub(crate) fn get(&self, row: usize) -> PackedRecord<'_> {
         let block = &self.blocks[self.blocks.partition_point(|it| it.first_row <= row) - 1];
-        let at = row - block.first_row;
-        let start = at.checked_sub(1).map_or(0, |before| block.rows[before].end);
-        let row = &block.rows[at];
-        PackedRecord {
-            block,
-            revision: block.revision(row),
-            encoded: &block.encoded[start as usize..row.end as usize],
-            frees_bytes: row.frees_bytes.into(),
-        }
+        block.get(row - block.first_row)
+    }
+
+    /// The records from `row` on.
+    pub(crate) fn iter_from(&self, row: usize) -> impl Iterator<Item = PackedRecord<'_>> {
+        self.blocks.iter().flat_map(move |block| {
+            (row.saturating_sub(block.first_row)..block.rows.len()).map(|at| block.get(at))
+        })
     }
 
     /// The number of rows below `at`.

@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn record_whose_length_differs_from_the_index_is_damage() {
-        let (at, mut arena) = (Revision::start_of(2), RecordArena::unshared());
+        let (at, mut arena) = (Revision::start_of(2), RecordArena::default());
         let key = crate::KeyRef::from_slice(b"key");
         let record = KvRecord::new_put(key, b"value", LeaseId(0), 2, at, 1, &mut arena);
         let length = record.encoded().len();
@@ -149,7 +149,7 @@ mod tests {
     fn queue_stays_one_to_two_batches_ahead() {
         const BATCH: usize = 8;
         let value = vec![0; READ_AHEAD_BYTES / BATCH];
-        let (at, mut arena) = (Revision::start_of(2), RecordArena::unshared());
+        let (at, mut arena) = (Revision::start_of(2), RecordArena::default());
         let key = crate::KeyRef::from_slice(b"key");
         let record = KvRecord::new_put(key, &value, LeaseId(0), 2, at, 1, &mut arena);
         let mut queue = RecordQueue::default();

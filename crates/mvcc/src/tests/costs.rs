@@ -86,6 +86,25 @@ fn page_and_count_costs_are_independent_of_store_size() {
     }
 }
 
+/// Reading a change takes far longer than passing a key, the more so if its value is large.
+#[test]
+fn old_count_scans_the_keys_if_the_changes_since_would_take_longer() {
+    let mut store = Store::new();
+    (0..1000).for_each(|number| put_numbered_key(&mut store, number));
+    let old = store.current_revision();
+    for _ in 0..100 {
+        let mut txn = store.begin();
+        txn.put(b"large", &vec![0; 50_000], LeaseId(0));
+        txn.finish();
+    }
+    let request = RangeRequest {
+        revision: old,
+        count_only: true,
+        ..all_keys_request()
+    };
+    assert_eq!(measure_range_cost(&store.view(), &request), (0, 1000, 1001));
+}
+
 fn delete(store: &mut Store, key: Bytes, range_end: Bytes) {
     let mut txn = store.begin();
     txn.delete_range(&Interval::from_wire(key, range_end));

@@ -117,3 +117,29 @@ fn large_list_detects_corruption_while_streaming() {
     let (sent, intact) = (sent.concat(), intact.encode(None));
     assert!(intact.starts_with(&sent) && sent.len() > intact.len() / 2);
 }
+
+#[test]
+fn list_of_keys_continues_in_each_chunk_where_the_last_one_has_ended() {
+    let mut store = Store::new();
+    (0..KEYS).for_each(|number| put(&mut store, &(key(number) + &value(number)), "value"));
+    for order in [SortOrder::Ascend, SortOrder::Descend] {
+        let request = RangeRequest {
+            sort_order: order.into(),
+            keys_only: true,
+            limit: KEYS as i64 - 1,
+            ..all_keys_request()
+        };
+        let lazy = store.view().range_with_byte_limit(&request, usize::MAX);
+        let chunks = lazy.expect("undamaged").into_chunks(None);
+        let chunks = Vec::from_iter(chunks.map(|chunk| chunk.expect("undamaged")));
+        assert!(chunks.iter().all(|chunk| chunk.len() < 48 << 10));
+        assert!(
+            chunks.concat()
+                == store
+                    .view()
+                    .range(&request)
+                    .expect("undamaged")
+                    .encode(None)
+        );
+    }
+}

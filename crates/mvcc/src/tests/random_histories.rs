@@ -12,8 +12,8 @@ use super::disk::FakeSegmentDisk;
 use super::model::{ModelChange, StoreModel};
 use crate::range::{PendingRange, RangePage, RangePageIter};
 use crate::{
-    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, Revision, SavedHashes,
-    Store, StoreReadError, View, WriteTxn,
+    DbRecordLength, EventBatch, HistoryPageLimits, Interval, KvRecord, PairRef, Revision,
+    SavedHashes, Store, StoreImporter, StoreReadError, View, WriteTxn,
 };
 
 #[derive(Clone, Debug)]
@@ -418,6 +418,9 @@ fn check_view(view: &View, model: &StoreModel, requests: &[RangeRequest]) {
             assert_stream_matches_range(view, request, revision);
         }
         assert_eq!(view.hash_kv(revision), Ok(model.hash_kv(revision)));
+        let mut scan = view.scan_hash_kv(revision).expect("readable");
+        let steps = std::iter::repeat_with(|| scan.step(40).expect("undamaged"));
+        assert_eq!(steps.flatten().next(), Some(model.hash_kv(revision)));
         check_history(view, model, revision, 1 + revision as usize % 3, 40);
     }
     check_history(view, model, model.compacted, 1000, usize::MAX);
@@ -546,7 +549,7 @@ impl StoreHarness {
         let file = model.changes.iter();
         let file = file.filter(|it| it.main >= removed_below || model.rows.contains(it));
         let (old, new): (Vec<_>, Vec<_>) = file.partition(|it| it.main <= model.compacted);
-        let import = |store: &mut Store, changes: Vec<&ModelChange>| {
+        let import = |importer: &mut StoreImporter, changes: Vec<&ModelChange>| {
             for &ModelChange {
                 main,
                 sub,
@@ -555,22 +558,26 @@ impl StoreHarness {
                 ..
             } in changes
             {
-                let pair = KeyValue::decode(&stored[..]).expect("valid protobuf");
-                let taken = store.import_record(Revision { main, sub }, value.is_none(), &pair);
+                let pair = PairRef::decode(stored).expect("valid protobuf");
+                let taken = importer.push(Revision { main, sub }, value.is_none(), &pair);
                 taken.expect("our own records are valid");
             }
-            store.seal_active_run();
         };
-        (*store, *disk) = (
-            Store::for_import(model.compacted),
-            FakeSegmentDisk::default(),
-        );
-        store.set_flush_threshold_bytes(self.segment_bytes);
-        import(store, old);
-        assert_eq!(store.view.index.totals.changes, 0);
-        disk.run_all_jobs(store);
-        store.load_index(model.compacted).expect("undamaged");
-        import(store, new);
+        *disk = FakeSegmentDisk::default();
+        let mut importer = StoreImporter::new(Store::new(), model.compacted);
+        importer
+            .store_mut()
+            .set_flush_threshold_bytes(self.segment_bytes);
+        import(&mut importer, old);
+        importer.seal();
+        assert_eq!(importer.store_mut().view.index.totals.changes, 0);
+        disk.run_all_jobs(importer.store_mut());
+        importer
+            .store_mut()
+            .load_index(model.compacted)
+            .expect("undamaged");
+        import(&mut importer, new);
+        *store = importer.finish();
         model.hashes.clear();
         self.begin_checkpoint();
         self.disk.run_all_jobs(&mut self.store);

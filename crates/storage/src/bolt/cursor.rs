@@ -170,14 +170,38 @@ impl<'r, S: ReadAt> PairCursor<'r, S> {
         reason = "fallible, and items borrow from the page"
     )]
     pub fn next(&mut self) -> Result<Option<KeyValueRef<'_>>, BoltReadError> {
+        Ok(self.advance()?.then(|| self.current()))
+    }
+
+    /// Moves to the next pair. Returns false at the end.
+    ///
+    /// # Errors
+    ///
+    /// As for [`PairCursor::next`].
+    pub fn advance(&mut self) -> Result<bool, BoltReadError> {
         let reader = self.cursor.reader();
         let Some((page, leaf, index)) = self.cursor.advance()? else {
-            return Ok(None);
+            return Ok(false);
         };
         if leaf.is_bucket(index) {
             return Err(reader.damaged_page_error(page, PageDamage::NestedBucket(index)));
         }
-        Ok(Some((leaf.key(index), leaf.value(index))))
+        Ok(true)
+    }
+
+    /// The pair that [`PairCursor::advance`] has moved to.
+    ///
+    /// # Panics
+    ///
+    /// If there is none.
+    #[must_use]
+    pub fn current(&self) -> KeyValueRef<'_> {
+        let leaf = self
+            .cursor
+            .path
+            .last()
+            .expect("the cursor must be at a pair");
+        leaf.page.pair(leaf.next - 1)
     }
 
     /// File offset of the last returned value, so that a caller can read it again instead of keeping it. `None` in an

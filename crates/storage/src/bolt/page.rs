@@ -163,6 +163,12 @@ impl ValidatedPage {
         &self.bytes[offsets.value..offsets.end]
     }
 
+    /// Key and value of a leaf's element.
+    pub(super) fn pair(&self, index: usize) -> (&[u8], &[u8]) {
+        let offsets = self.element_offsets(index);
+        self.bytes[offsets.key..offsets.end].split_at(offsets.value - offsets.key)
+    }
+
     /// Where the value of a leaf's element begins in the page.
     pub(super) fn value_offset(&self, index: usize) -> usize {
         self.element_offsets(index).value

@@ -377,7 +377,12 @@ impl<V: Vfs> CheckpointDir<V> {
         Ok(())
     }
 
-    fn map_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
+    /// Opens a completely written segment, which need not be durable yet.
+    ///
+    /// # Errors
+    ///
+    /// [`CheckpointFileError`] on an I/O error, or if the file reads back corrupt.
+    pub fn map_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
         let name = self.segment_path(id);
         let file = self.open(&name, OpenMode::Read)?;
         let map = file

@@ -40,7 +40,8 @@ pub(super) fn sort_by_key_bytes<'a>(
 }
 
 fn sort_number(tail: &[u8]) -> u64 {
-    let mut bytes: [u8; 8] = std::array::from_fn(|at| *tail.get(at).unwrap_or(&0));
+    let padded = || std::array::from_fn(|at| *tail.get(at).unwrap_or(&0));
+    let mut bytes: [u8; 8] = tail.first_chunk().copied().unwrap_or_else(padded);
     // The length sorts a key before a longer one that continues with zero bytes, which the padding
     // alone would make equal.
     bytes[STEP_BYTES] = tail.len().min(STEP_BYTES + 1) as u8;

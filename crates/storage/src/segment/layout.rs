@@ -41,10 +41,13 @@ pub(super) fn freed_bytes_table_len(rows: usize) -> usize {
 
 /// Checksums a frame's content and its revision, so that a corrupt revision table row is detected too.
 pub(super) fn frame_checksum(revision: ChangeRevision, content: &[u8]) -> u32 {
-    let mut bytes = [0; 12];
+    /// The CRC takes bytes one by one until they are aligned.
+    #[repr(align(8))]
+    struct Aligned([u8; 12]);
+    let Aligned(bytes) = &mut Aligned([0; 12]);
     bytes[..8].copy_from_slice(&revision.main.to_le_bytes());
     bytes[8..].copy_from_slice(&sub_revision_as_u32(revision).to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c(&bytes), content)
+    crc32c::crc32c_append(crc32c::crc32c(bytes), content)
 }
 
 /// Appends one change to a segment, as a checksummed frame.

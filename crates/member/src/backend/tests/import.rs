@@ -34,7 +34,8 @@ fn import_file(file: &[u8]) -> Result<(BackendMetadata, Vec<String>), BackendImp
     let mut shown = Vec::new();
     while let Some(change) = changes.next()? {
         let kind = if change.is_tombstone { "delete" } else { "put" };
-        shown.push(format!("{} {kind} {:?}", change.revision, change.pair.key));
+        let key = Bytes::copy_from_slice(change.pair.key);
+        shown.push(format!("{} {kind} {key:?}", change.revision));
     }
     Ok((imported, shown))
 }
