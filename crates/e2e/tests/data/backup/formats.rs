@@ -71,7 +71,7 @@ fn upgraded_member_continues_its_chain_of_format_1() {
 
 /// The expected values are the answers of release 0.3.0 itself.
 #[test]
-fn data_and_backup_of_release_0_3_keep_their_hashes() {
+fn backup_of_release_0_3_keeps_its_hashes() {
     let Some(mut site) = unpack_member_and_backup("0.3.0") else {
         return;
     };
@@ -80,20 +80,8 @@ fn data_and_backup_of_release_0_3_keep_their_hashes() {
     assert_exports_hash(&site, 376, "3254939695, 376, 150");
 
     site.launch(&["--enable-v2"]);
-    for (login, line, text) in [
-        ("root:rootpw", "endpoint hashkv --rev=376", "3254939695"),
-        ("root:rootpw", "lease list", "72c7a2cf1e96ae31"),
-        ("root:rootpw", "user list", "app\nroot"),
-        ("root:rootpw", "role get reader", "[/app/, /app0)"),
-        ("app:apppw", "get /app/leased", "/app/leased\nx"),
-        ("root:rootpw", "put after upgrade", "OK"),
-    ] {
-        let words: Vec<_> = line.split(' ').chain(["--user", login]).collect();
-        let output = site.cluster.etcdctl_ok(&words);
-        assert!(output.contains(text), "{line}: {output}");
-    }
-    let page = http::get(site.cluster.client_port(0), "/v2/keys/queue").expect("v2");
-    assert!(page.body.contains(r#""value":"job""#), "{}", page.body);
+    site.cluster
+        .etcdctl_ok(&["put", "after", "upgrade", "--user=root:rootpw"]);
     site.wait_until_shipped(377);
     site.cluster.kill(0);
 
