@@ -13,13 +13,18 @@ LEASE_TTL_SECONDS = int(os.environ.get("LEASE_TTL", "5"))
 RELOAD_SECONDS = 10
 
 
-async def keep_running(run: Callable[[aetcd.Client], Awaitable[None]]) -> None:
-    """Restarts `run` on the next endpoint whenever it fails, because an aetcd client knows only one."""
-    for endpoint in itertools.cycle(ENDPOINTS):
-        host, port = endpoint.removeprefix("http://").rsplit(":", 1)
+def host_and_port(endpoint: str) -> tuple[str, int]:
+    host, port = endpoint.removeprefix("http://").rsplit(":", 1)
+    return host, int(port)
+
+
+async def retry[T](run: Callable[[aetcd.Client], Awaitable[T]]) -> T:
+    """Repeats `run` until it succeeds, each time on the next endpoint, because an aetcd client knows only one."""
+    endpoints = itertools.cycle(ENDPOINTS)
+    while True:
         try:
-            async with aetcd.Client(host, int(port), timeout=5) as client:
-                await run(client)
+            async with aetcd.Client(*host_and_port(next(endpoints)), timeout=5) as client:
+                return await run(client)
         except aetcd.ClientError as error:
             print(f"{error}; retrying", file=sys.stderr)
         await asyncio.sleep(0.5)
@@ -49,14 +54,19 @@ async def follow(prefix: bytes, on_change: Callable[[dict[str, str]], None]) -> 
             if entries != previous:
                 on_change(entries)
                 previous = entries
-            watch = await client.watch_prefix(prefix, start_revision=response.header.revision + 1)
-            try:
-                await asyncio.wait_for(anext(aiter(watch), None), RELOAD_SECONDS)
-            except TimeoutError:
-                pass  # If the member is silent because it is cut off, the next read fails.
-            await watch.cancel()
+            await wait_for_change(client, prefix, response.header.revision)
 
-    await keep_running(reload_on_change)
+    await retry(reload_on_change)
+
+
+async def wait_for_change(client: aetcd.Client, prefix: bytes, revision: int) -> None:
+    """Waits until a key under `prefix` may have changed after `revision`. The caller must read the keys again."""
+    watch = await client.watch_prefix(prefix, start_revision=revision + 1)
+    try:
+        await asyncio.wait_for(anext(aiter(watch), None), RELOAD_SECONDS)
+    except TimeoutError:
+        pass  # If the member is silent because it is cut off, the next read fails.
+    await watch.cancel()
 
 
 def text(data: bytes) -> str:

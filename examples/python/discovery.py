@@ -5,7 +5,7 @@ import sys
 from contextlib import closing
 
 import aetcd
-from cluster import follow, hold_key, keep_running
+from cluster import follow, hold_key, retry
 
 
 async def serve(name: str) -> None:
@@ -23,7 +23,7 @@ async def serve(name: str) -> None:
             if renewal == 0:
                 print("registered")
 
-    await keep_running(register)
+    await retry(register)
 
 
 async def balance() -> None:

@@ -4,7 +4,7 @@ import asyncio
 import sys
 
 import aetcd
-from cluster import follow, hold_key, keep_running
+from cluster import follow, hold_key, retry
 
 
 async def beat(client: aetcd.Client, name: str) -> None:
@@ -27,7 +27,7 @@ async def monitor() -> None:
 
 match sys.argv[1:]:
     case ["beat", node]:
-        asyncio.run(keep_running(lambda client: beat(client, node)))
+        asyncio.run(retry(lambda client: beat(client, node)))
     case ["monitor"]:
         asyncio.run(monitor())
     case _:

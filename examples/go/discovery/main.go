@@ -39,7 +39,7 @@ func serve(client *clientv3.Client, name string) error {
 	if err != nil {
 		return err
 	}
-	go cluster.KeepRunning(func(ctx context.Context) error {
+	go cluster.Retry(func(ctx context.Context) error {
 		return register(ctx, client, name, listener.Addr().String())
 	})
 	for {

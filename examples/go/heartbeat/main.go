@@ -18,7 +18,7 @@ func main() {
 	switch {
 	case len(os.Args) == 3 && os.Args[1] == "beat":
 		client := cluster.Connect()
-		cluster.KeepRunning(func(ctx context.Context) error { return beat(ctx, client, os.Args[2]) })
+		cluster.Retry(func(ctx context.Context) error { return beat(ctx, client, os.Args[2]) })
 	case len(os.Args) == 2 && os.Args[1] == "monitor":
 		monitor(cluster.Connect())
 	default:

@@ -47,7 +47,7 @@ fn install_guide_commands_work_on_fresh_debian() -> Result<()> {
 #[test]
 fn readme_first_steps_work_with_the_deb() -> Result<()> {
     const START: &str = "$ dpkg -i kvorum_*-1_amd64.deb\n...\n$ etcd 2>etcd.log &\n$ retry etcdctl endpoint health\n";
-    // The later steps have placeholders, which only the manual's tests fill in.
+    // The next step prints a time, which only the manual's tests let vary.
     let (first_steps, _) = include_str!("../../../README.md")
         .split_once("$ etcdctl history")
         .expect("the README shows the history");

@@ -14,10 +14,15 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+// Endpoints returns the addresses in ETCD_ENDPOINTS.
+func Endpoints() []string {
+	return strings.Split(cmp.Or(os.Getenv("ETCD_ENDPOINTS"), "127.0.0.1:2379"), ",")
+}
+
 // Connect creates a client for ETCD_ENDPOINTS, or exits.
 func Connect() *clientv3.Client {
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: strings.Split(cmp.Or(os.Getenv("ETCD_ENDPOINTS"), "127.0.0.1:2379"), ","),
+		Endpoints: Endpoints(),
 		// Pings detect a member that disappears without closing its connections.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 5 * time.Second,
@@ -37,13 +42,17 @@ func LeaseTTLSeconds() int64 {
 	return seconds
 }
 
-// KeepRunning restarts run whenever it fails. It never returns.
-func KeepRunning(run func(context.Context) error) {
+// Retry repeats run until it succeeds.
+func Retry(run func(context.Context) error) {
 	for {
 		// A member that is cut off from the leader ends streams instead of staying silent.
 		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(context.Background()))
-		log.Printf("%v; retrying", run(ctx))
+		err := run(ctx)
 		cancel()
+		if err == nil {
+			return
+		}
+		log.Printf("%v; retrying", err)
 		time.Sleep(500 * time.Millisecond)
 	}
 }
@@ -52,7 +61,7 @@ func KeepRunning(run func(context.Context) error) {
 // The map is valid only during the call. Follow never returns.
 func Follow(client *clientv3.Client, prefix string, onChange func(map[string]string)) {
 	// Reading everything again also recovers from a compaction of missed events.
-	KeepRunning(func(ctx context.Context) error {
+	Retry(func(ctx context.Context) error {
 		current, err := client.Get(ctx, prefix, clientv3.WithPrefix())
 		if err != nil {
 			return err

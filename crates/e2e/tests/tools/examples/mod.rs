@@ -1,9 +1,9 @@
 //! Tests that the programs in `/examples` survive a failover and lost leases.
 
+mod readme;
 mod runner;
 
 use kvorum_e2e::grpc::block_on;
-use kvorum_e2e::peers::third_party_file;
 use rustix::process::Signal;
 
 use crate::examples::runner::{ExampleRunner, LONG_TTL, Language, SHORT_TTL};
@@ -15,14 +15,12 @@ fn rust_config_discovery_and_heartbeat_survive_faults() {
 
 #[test]
 fn go_config_discovery_and_heartbeat_survive_faults() {
-    let program = third_party_file("examples-go", "config");
-    check_config_discovery_and_heartbeat(program.map(Language::Go));
+    check_config_discovery_and_heartbeat(Language::go());
 }
 
 #[test]
 fn python_config_discovery_and_heartbeat_survive_faults() {
-    let interpreter = third_party_file("client-python-aetcd", "bin/python");
-    check_config_discovery_and_heartbeat(interpreter.map(Language::Python));
+    check_config_discovery_and_heartbeat(Language::python());
 }
 
 fn check_config_discovery_and_heartbeat(language: Option<Language>) {
@@ -109,16 +107,39 @@ fn only_the_oldest_candidate_with_a_lease_leads() {
 }
 
 #[test]
-fn lock_is_fair_and_fences_off_a_former_holder() {
-    let Some(mut runner) = ExampleRunner::start(Language::Rust) else {
+fn rust_lock_is_fair_fences_and_excludes_etcdctl() {
+    check_lock(Some(Language::Rust));
+}
+
+#[test]
+fn go_lock_is_fair_fences_and_excludes_etcdctl() {
+    check_lock(Language::go());
+}
+
+#[test]
+fn python_lock_is_fair_fences_and_excludes_etcdctl() {
+    check_lock(Language::python());
+}
+
+/// Three programs queue up between two runs of `etcdctl lock`, which prints its key once it holds the lock.
+fn check_lock(language: Option<Language>) {
+    const LOCKED: &str = "locked with token ";
+    let Some(mut runner) = language.and_then(ExampleRunner::start) else {
         return;
     };
-    const LOCKED: &str = "locked with token ";
-    let [mut first, mut second, mut third] = [1, 2, 3].map(|count| {
+    let etcdctl_lock = format!("lock --ttl={LONG_TTL} lock");
+    let mut earlier_tool = runner.spawn_etcdctl(&etcdctl_lock);
+    earlier_tool.expect("lock/");
+    let [mut first, mut second, mut third] = [2, 3, 4].map(|count| {
         let contender = runner.spawn("lock", LONG_TTL);
         runner.wait_for_key_count("lock/", count);
         contender
     });
+    let mut later_tool = runner.spawn_etcdctl(&etcdctl_lock);
+    runner.wait_for_key_count("lock/", 5);
+    assert!(first.output_after_prefix(LOCKED).is_empty());
+
+    earlier_tool.process.terminate();
     let first_token = first.expect_number_after(LOCKED);
     runner.kill_leader();
     first.process.write_stdin("one\n");
@@ -140,6 +161,12 @@ fn lock_is_fair_and_fences_off_a_former_holder() {
     second.process.close_input();
     second.expect_exit(0);
     assert!(third.expect_number_after(LOCKED) > second_token);
+
+    third.process.write_stdin("three\n");
+    third.expect("wrote three");
+    assert!(later_tool.output_after_prefix("lock/").is_empty());
+    third.process.close_input();
+    later_tool.expect("lock/");
 }
 
 #[test]

@@ -7,7 +7,9 @@ use std::time::Duration;
 use kvorum_client::{FluentClient, LeaseId};
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::block_on;
-use kvorum_e2e::peers::{ServerUnderTest, kvorum_examples_dir};
+use kvorum_e2e::peers::{
+    ServerUnderTest, kvorum_etcdctl_binary, kvorum_examples_dir, third_party_file,
+};
 use kvorum_e2e::process::BackgroundProcess;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,6 +25,16 @@ pub(crate) enum Language {
     Go(PathBuf),
     /// Holds the path of the Python interpreter.
     Python(PathBuf),
+}
+
+impl Language {
+    pub(crate) fn go() -> Option<Self> {
+        third_party_file("examples-go", "config").map(Self::Go)
+    }
+
+    pub(crate) fn python() -> Option<Self> {
+        third_party_file("client-python-aetcd", "bin/python").map(Self::Python)
+    }
 }
 
 pub(crate) struct ExampleRunner {
@@ -61,10 +73,13 @@ impl ExampleRunner {
             .args(words)
             .env("ETCD_ENDPOINTS", self.endpoints.join(","))
             .env("LEASE_TTL", lease_ttl_seconds.to_string());
-        RunningExample {
-            process: BackgroundProcess::spawn_with_input(&mut command),
-            next_line: 0,
-        }
+        RunningExample::spawn(&mut command)
+    }
+
+    pub(crate) fn spawn_etcdctl(&self, command_line: &str) -> RunningExample {
+        let mut command = Command::new(kvorum_etcdctl_binary());
+        command.args(["--endpoints", &self.endpoints.join(",")]);
+        RunningExample::spawn(command.args(command_line.split(' ')))
     }
 
     pub(crate) fn kill_leader(&mut self) {
@@ -107,6 +122,13 @@ pub(crate) struct RunningExample {
 }
 
 impl RunningExample {
+    fn spawn(command: &mut Command) -> Self {
+        Self {
+            process: BackgroundProcess::spawn_with_input(command),
+            next_line: 0,
+        }
+    }
+
     /// Waits for `text` on a line after the previous match, and returns the rest of that line.
     #[track_caller]
     pub(crate) fn expect(&mut self, text: &str) -> String {

@@ -42,12 +42,12 @@ nothing_is_left() {
 }
 
 # Usage: start_plaintext_cluster UNIT
-# Three members with the settings from install.md.
+# Three members with the settings from by-hand.md.
 start_plaintext_cluster() {
   local n
   hosts power-on m1 m2 m3 || return
   for n in 1 2 3; do
-    sed -n '/^```ini/,/^```$/p' "$REPOSITORY/docs/manual/install.md" |
+    sed -n '/^```ini/,/^```$/p' "$REPOSITORY/docs/manual/by-hand.md" |
       sed -e '/^ETCD_INITIAL_CLUSTER=/b' -e "s/=m1/=m$n/; s/10\.0\.0\.1/10.0.0.$n/" | grep ^ETCD |
       ssh "m$n" "cat >/etc/default/$1 && systemctl -q enable --now --no-block $1" || return
   done

@@ -38,6 +38,7 @@ routes! {
     fn monitor_page_works(): "monitor", shell_with_promtool;
     fn pages_about_keys_work(): "keys", Shell::new;
     fn runbook_repairs_a_cluster_with_tls_and_users(): "emergencies", Shell::new;
+    fn tutorial_works(): "tutorial", Shell::new;
     // Its name puts it into the full tier's stage that has the previous release.
     fn upgrade_page_works_with_the_previous_release(): "upgrade", shell_with_previous_release;
 }

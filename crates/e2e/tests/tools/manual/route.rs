@@ -4,6 +4,8 @@
 //! - `@ PAGE` stands for all `console` blocks of a page of the manual, `@ PAGE: HEADING` for those of one section, and
 //!   `@ PAGE: HEADING: 2` for its second one.
 //! - `? PATTERN` allows members to log a warning, anywhere on the route; see [`warnings`].
+//! - `~ PATTERN` is for pages that show the output of one real run. Each expected line that matches the pattern is replaced by it, so
+//!   the text in the place of its `<name>`s may vary.
 //! - `# ` starts a comment.
 //! - Other lines are like those of a `console` block, and can use the testbed's `hosts` and the functions of `functions.sh`.
 //!
@@ -16,7 +18,7 @@ use kvorum_e2e::warnings;
 
 use super::read_repository_file;
 use super::shell::Shell;
-use super::transcript::{console_blocks, parse_block};
+use super::transcript::{console_blocks, let_lines_vary, parse_block};
 
 pub(super) const DIRECTORY: &str = "crates/e2e/tests/tools/manual/routes";
 
@@ -25,7 +27,12 @@ pub(super) fn run(name: &str, shell: Shell) {
     let route: &'static str = read_route(&name).leak();
     let patterns = route.lines().filter_map(|line| line.strip_prefix("? "));
     warnings::allow(&Vec::from_iter(patterns));
-    shell.run(&parse_block(&expand(&name)));
+    let mut steps = parse_block(&expand(&name));
+    for pattern in route.lines().filter_map(|line| line.strip_prefix("~ ")) {
+        let is_used = let_lines_vary(&mut steps, pattern);
+        assert!(is_used, "no expected line matches {pattern}");
+    }
+    shell.run(&steps);
 }
 
 /// Returns the route with the pages' blocks in place of the references to them.
@@ -33,7 +40,7 @@ pub(super) fn expand(name: &str) -> String {
     let route = read_route(name);
     let lines = route.lines();
     let lines =
-        lines.filter(|line| !line.is_empty() && !matches!(line.get(..2), Some("# " | "? ")));
+        lines.filter(|line| !line.is_empty() && !matches!(line.get(..2), Some("# " | "? " | "~ ")));
     let expanded = lines.map(|line| match line.strip_prefix("@ ") {
         Some(reference) => referenced_blocks(reference),
         None => format!("{line}\n"),

@@ -1,7 +1,7 @@
 //! Parses `console` blocks into commands and their expected output.
 //!
 //! A command follows a prompt: `$ ` for the operator's machine, `m1$ ` or `m2,m3$ ` for hosts, and `all$ ` for m1 to m3.
-//! It continues after a trailing `\`, from `do` to `done`, and from `<<END` or `<<'END'` to `END`.
+//! It continues after a trailing `\`, from `do` to `done`, through the body of a function, and from `<<END` or `<<'END'` to `END`.
 //! All other lines are its standard output and standard error:
 //!
 //! - A line `...` matches any number of lines, and `<name>` any text within a line. Later commands can use that `<name>`.
@@ -14,7 +14,12 @@ use std::collections::BTreeMap;
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag, TagEnd, TextMergeStream};
 
 /// Line endings that open a multi-line command, and the lines that close it.
-const DELIMITERS: [(&str, &str); 3] = [("; do", "done"), ("<<END", "END"), ("<<'END'", "END")];
+const DELIMITERS: [(&str, &str); 4] = [
+    ("; do", "done"),
+    ("() {", "}"),
+    ("<<END", "END"),
+    ("<<'END'", "END"),
+];
 
 /// A command and the output that the page shows for it.
 #[derive(Clone, Default)]
@@ -85,6 +90,18 @@ impl Placeholders {
         }
         pattern == line
     }
+}
+
+/// Replaces each expected line that matches `pattern` by the pattern. Returns whether there was one.
+pub(crate) fn let_lines_vary(steps: &mut [Step], pattern: &str) -> bool {
+    let mut is_used = false;
+    for line in steps.iter_mut().flat_map(|step| &mut step.expected) {
+        if Placeholders::default().match_line(pattern, &collapse_whitespace(line)) {
+            pattern.clone_into(line);
+            is_used = true;
+        }
+    }
+    is_used
 }
 
 /// Returns the text of each `console` block, after the heading above it.
@@ -172,9 +189,13 @@ fn read_multiline_command<'a>(first: &'a str, rest: &mut impl Iterator<Item = &'
 fn collapse_whitespace_and_drop_blank_lines(lines: &[String]) -> Vec<String> {
     lines
         .iter()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+        .map(|line| collapse_whitespace(line))
         .filter(|line| !line.is_empty())
         .collect()
+}
+
+fn collapse_whitespace(line: &str) -> String {
+    Vec::from_iter(line.split_whitespace()).join(" ")
 }
 
 #[test]
@@ -218,4 +239,20 @@ fn manual_transcript_passes_printed_text_to_later_commands_on_each_host() {
         placeholders.fill_in(&steps[2].command),
         "start 7-a.b <input"
     );
+}
+
+#[test]
+fn manual_transcript_lets_only_the_named_part_of_real_output_vary() {
+    let mut steps = parse_block("$ command\nat  12:00  by ann\n2 keys");
+    assert!(!let_lines_vary(&mut steps, "at <time> by bob"));
+    assert!(let_lines_vary(&mut steps, "at <time> by ann"));
+    for (output, accepted) in [
+        (["at 13:07 by ann", "2 keys"], true),
+        (["at 13:07 by bob", "2 keys"], false),
+        (["at 12:00 by ann", "3 keys"], false),
+    ] {
+        let output = output.map(str::to_owned);
+        let mut placeholders = Placeholders::default();
+        assert_eq!(steps[0].accepts(&output, true, &mut placeholders), accepted);
+    }
 }
