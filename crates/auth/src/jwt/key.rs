@@ -28,7 +28,9 @@ pub(super) struct JwtKeyFileContents {
 
 impl JwtKeyFileContents {
     pub(super) fn read(options: &JwtOptions) -> Result<Self, AuthConfigError> {
-        let read = |path: Option<&Path>| match path.map(|path| (path, std::fs::read(path))) {
+        let read = |path: Option<&Path>| match path
+            .map(|path| (path, kvorum_net::files::read_key_file(path)))
+        {
             None => Ok(Vec::new()),
             // A key file that is being rewritten is empty for a moment.
             Some((path, Ok(content))) if content.is_empty() => {

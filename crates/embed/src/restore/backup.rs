@@ -105,7 +105,8 @@ impl<'a> ContinuousBackup<'a> {
         let mut identities = Identities::default();
         let path = Path::new(&self.config.kvorum_restore_identity);
         if !path.as_os_str().is_empty() {
-            let added = std::fs::read(path).and_then(|content| identities.add(&content));
+            let added =
+                kvorum_net::files::read_key_file(path).and_then(|content| identities.add(&content));
             let shown = describe_key_path(path);
             added.with_context(|| format!("invalid --kvorum-restore-identity {shown}"))?;
         }
