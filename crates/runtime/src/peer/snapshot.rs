@@ -2,8 +2,9 @@
 //! bytes, big-endian), the message, and then the snapshot.
 //!
 //! There are two formats ([`SnapshotFormat`]): etcd's database file, which every member accepts, and our checkpoint
-//! files, which a Kvorum member installs faster. The sender negotiates before each transfer, because the
-//! software at an address can change. etcd does not know the negotiation request and gets the database file.
+//! files, which a Kvorum member installs faster, and which are compressed on a slow link (`compression`).
+//! The sender negotiates before each transfer, because the software at an address can change.
+//! etcd does not know the negotiation request and gets the database file.
 //!
 //! The sender encodes a few chunks ahead of the peer, throttled and on low-priority threads so that clients
 //! come first. The receiver stores the snapshot next to its own checkpoint and installs it once complete, one
@@ -12,6 +13,7 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/snapshot_sender.go`, `http.go` (`snapshotHandler`).
 
+mod compression;
 mod install;
 mod receiving;
 mod sending;
@@ -23,8 +25,21 @@ use bytes::Bytes;
 use kvorum_member::condition::Resource;
 use tokio::sync::oneshot;
 
-/// POST sends a snapshot as checkpoint files. GET returns the newest supported format version.
+/// POST sends a snapshot as checkpoint files. GET returns the newest supported version of that request.
 pub(super) const FILES_PATH: &str = "/kvorum/snapshot";
+
+/// From this version on, a member accepts checkpoint files.
+const FILES_VERSION: u32 = 1;
+/// From this version on, it also accepts them with [`COMPRESSION_HEADER`].
+const COMPRESSION_VERSION: u32 = 2;
+
+const _: () = assert!(
+    kvorum_member::checkpoint::stream::FORM == 1,
+    "a new stream format needs a new version of the snapshot request"
+);
+
+/// Says that the checkpoint files come in the blocks of `compression`.
+const COMPRESSION_HEADER: (&str, &str) = ("x-kvorum-compression", "zstd");
 
 /// How long a snapshot transfer may go without receiving a byte.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout`.
@@ -96,6 +111,12 @@ impl SnapshotRejection {
 impl From<String> for SnapshotRejection {
     fn from(text: String) -> Self {
         SnapshotRejection::Other(text)
+    }
+}
+
+impl From<compression::BlockError> for SnapshotRejection {
+    fn from(error: compression::BlockError) -> Self {
+        SnapshotRejection::Other(error.to_string())
     }
 }
 

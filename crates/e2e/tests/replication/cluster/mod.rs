@@ -23,5 +23,6 @@ mod removal;
 mod rescue;
 mod saved_changes;
 mod shared_state;
+mod snapshot_compression;
 mod snapshots;
 mod warnings;

@@ -279,7 +279,7 @@ fn garbage_on_peer_port_does_not_crash_members(subject: ServerUnderTest) {
 }
 
 /// Returns the HTTP headers and raft message of a snapshot transfer, without the data.
-fn snapshot_request_prefix(from: u64, to: u64, cluster: &str, term: u64) -> Vec<u8> {
+pub(super) fn snapshot_request_prefix(from: u64, to: u64, cluster: &str, term: u64) -> Vec<u8> {
     let message = raftpb::Message {
         r#type: Some(raftpb::MessageType::MsgSnap as i32),
         from: Some(from),

@@ -31,7 +31,8 @@ const SHORT_LOG: [&str; 2] = ["--snapshot-count=20", "--snapshot-catchup-entries
 
 /// Flags for a short Raft log and a long election timeout, so that the snapshot's sender stays the same when
 /// the machine stalls.
-const SHORT_LOG_STABLE_LEADER: [&str; 3] = [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=5000"];
+pub(super) const SHORT_LOG_STABLE_LEADER: [&str; 3] =
+    [SHORT_LOG[0], SHORT_LOG[1], "--election-timeout=5000"];
 
 /// Writes more entries than the in-memory raft log retains.
 fn write_past_log_retention(cluster: &TestCluster, leader: usize, round: usize) {
@@ -48,7 +49,7 @@ fn write_past_log_retention(cluster: &TestCluster, leader: usize, round: usize) 
 }
 
 /// Kills a member, lets it fall behind, and checks that it catches up from a snapshot.
-fn check_snapshot_catch_up(cluster: &mut TestCluster, member: usize, round: usize) {
+pub(super) fn check_snapshot_catch_up(cluster: &mut TestCluster, member: usize, round: usize) {
     cluster.kill(member);
     let leader = cluster.wait_for_leader();
     write_past_log_retention(cluster, leader, round);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use kvorum_member::apply::{Apply, LocalIdentity};
 use kvorum_member::checkpoint::stream::SnapshotStreamDecoder;
 use kvorum_member::checkpoint::{self, StateJobExecutor};
@@ -18,6 +19,7 @@ use kvorum_storage::vfs::{OpenMode, OsVfs, Vfs as _};
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
+use super::compression::BlockDecoder;
 use super::{SnapshotChunk, SnapshotRejection};
 use crate::PublishedState;
 use crate::commands::command::CoreCommand;
@@ -65,13 +67,15 @@ impl SnapshotInstaller {
         self.persist_and_send_to_core(state, message)
     }
 
-    /// Like `install_from_database`, for a stream of checkpoint files that are written as they arrive.
+    /// Like `install_from_database`, for a stream of checkpoint files that are written as they arrive. With `blocks`,
+    /// the stream is decompressed first, so the checks for disk space see its real size.
     ///
     /// # Errors
     /// The stream was aborted, is damaged, does not match the message, or does not fit on the disk.
     pub(super) fn install_from_file_stream(
         &self,
         mut chunks: mpsc::Receiver<SnapshotChunk>,
+        blocks: Option<BlockDecoder>,
         message: Box<raftpb::Message>,
     ) -> Result<bool, SnapshotRejection> {
         let reject = |error| self.reject_snapshot_and_stop_if_disk_failed(&error);
@@ -82,21 +86,15 @@ impl SnapshotInstaller {
             return Ok(false);
         };
         let mut progress = Progress::bytes("Receiving a snapshot", 0);
-        loop {
-            let pushed = match chunks.blocking_recv() {
-                Some(Some(bytes)) => {
-                    let metrics = self.published.metrics();
-                    metrics.snapshot_received_bytes.add(bytes.len() as f64);
-                    progress.add(bytes.len());
-                    receiving.push_bytes(&bytes).map_err(reject)
-                }
-                Some(None) => break,
-                None => Err("incoming snapshot transfer aborted".to_owned().into()),
-            };
-            if let Err(rejection) = pushed {
-                receiving.abort().map_err(reject)?;
-                return Err(rejection);
-            }
+        let read = read_stream(chunks, blocks, |bytes| {
+            let metrics = self.published.metrics();
+            metrics.snapshot_received_bytes.add(bytes.len() as f64);
+            progress.add(bytes.len());
+            receiving.push_bytes(&bytes).map_err(reject)
+        });
+        if let Err(rejection) = read {
+            receiving.abort().map_err(reject)?;
+            return Err(rejection);
         }
         let state = receiving.finish(self.local).map_err(reject)?;
         self.persist_and_send_to_core(state, message)
@@ -144,6 +142,25 @@ impl SnapshotInstaller {
         }
         SnapshotRejection::Other(text)
     }
+}
+
+/// Passes the snapshot stream to `consume` until its end or the first error.
+fn read_stream(
+    mut chunks: mpsc::Receiver<SnapshotChunk>,
+    mut blocks: Option<BlockDecoder>,
+    mut consume: impl FnMut(Bytes) -> Result<(), SnapshotRejection>,
+) -> Result<(), SnapshotRejection> {
+    let aborted = || "incoming snapshot transfer aborted".to_owned();
+    while let Some(mut chunk) = chunks.blocking_recv().ok_or_else(aborted)? {
+        let Some(blocks) = &mut blocks else {
+            consume(chunk)?;
+            continue;
+        };
+        while let Some(part) = blocks.decode_next(&mut chunk)? {
+            consume(part)?;
+        }
+    }
+    Ok(blocks.as_ref().map_or(Ok(()), BlockDecoder::finish)?)
 }
 
 /// The database of an etcd leader older than 3.6 may list members that were removed long ago.

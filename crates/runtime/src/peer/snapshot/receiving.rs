@@ -30,9 +30,10 @@ use kvorum_metrics::Metrics;
 use kvorum_transport::http_responses;
 use kvorum_transport::{HttpBody, HttpRequest, HttpResponse};
 
+use super::compression::BlockDecoder;
 use super::{
-    BUFFERED_CHUNKS_MAX, DISK_HEADER, IDLE_TIMEOUT, MEMORY_HEADER, SnapshotChunk, SnapshotFormat,
-    SnapshotInstaller, SnapshotRejection, run_on_new_thread,
+    BUFFERED_CHUNKS_MAX, COMPRESSION_HEADER, DISK_HEADER, IDLE_TIMEOUT, MEMORY_HEADER,
+    SnapshotChunk, SnapshotFormat, SnapshotInstaller, SnapshotRejection, run_on_new_thread,
 };
 
 /// Size limit of the Raft message that precedes a snapshot.
@@ -75,7 +76,9 @@ pub(in crate::peer) async fn handle_snapshot_request(
         (Ok(()), SnapshotFormat::Files) => {
             // This future is dropped if the sender disconnects. Spawn a task so that a complete snapshot is
             // still installed and a partial one is cleaned up.
-            let installed = receive_and_install_files(permit, installer, message, rest, body);
+            let is_compressed = request.header(COMPRESSION_HEADER.0) == Some(COMPRESSION_HEADER.1);
+            let installed =
+                receive_and_install_files(permit, installer, message, rest, body, is_compressed);
             let installed =
                 tokio::spawn(async move { metrics_guard.record_outcome(installed.await) });
             installed
@@ -272,11 +275,13 @@ async fn receive_and_install_files(
     message: Box<raftpb::Message>,
     first: BytesMut,
     body: HttpBody,
+    is_compressed: bool,
 ) -> Result<bool, SnapshotRejection> {
+    let blocks = is_compressed.then(BlockDecoder::new).transpose()?;
     let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
     let installed = run_on_new_thread("receive", move || {
         lower_priority();
-        installer.install_from_file_stream(receiver, message)
+        installer.install_from_file_stream(receiver, blocks, message)
     });
     let installed = installed.map_err(|error| error.to_string())?;
     let forwarded = tokio::select! {

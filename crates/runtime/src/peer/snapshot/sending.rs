@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kvorum_member::backend::{BackendEncoder, BackendError, BackendExport, BackendSizer};
-use kvorum_member::checkpoint::stream::{self, SendStep, SnapshotStreamEncoder};
+use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
 use kvorum_member::consensus::SnapshotNumber;
 use kvorum_member::core;
 use kvorum_proto::raftpb;
@@ -26,9 +26,10 @@ use crate::lower_priority;
 use kvorum_transport::http_responses;
 use kvorum_transport::{BodyChunkSource, HttpResponse, OutgoingHttpBody, OutgoingRequest};
 
+use super::compression::{BlockEncoder, CpuWaitMeter};
 use super::{
-    BUFFERED_CHUNKS_MAX, DISK_HEADER, FILES_PATH, IDLE_TIMEOUT, MEMORY_HEADER, NO_SPACE_STATUS,
-    SnapshotFormat, run_on_new_thread,
+    BUFFERED_CHUNKS_MAX, COMPRESSION_HEADER, COMPRESSION_VERSION, DISK_HEADER, FILES_PATH,
+    FILES_VERSION, IDLE_TIMEOUT, MEMORY_HEADER, NO_SPACE_STATUS, SnapshotFormat, run_on_new_thread,
 };
 
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -48,6 +49,21 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// short, because the quorum may wait for that peer.
 fn no_space_retry_delay(wasted: Duration) -> Duration {
     (4 * wasted).clamp(Duration::from_secs(1), Duration::from_secs(10))
+}
+
+/// What a peer accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PeerSupport {
+    format: SnapshotFormat,
+    has_compression: bool,
+}
+
+/// The size of a sent snapshot.
+#[derive(Clone, Copy, Default)]
+struct SentBytes {
+    plain: u64,
+    /// After compression.
+    wire: u64,
 }
 
 /// The HTTP body of an outgoing snapshot, fed by the encoder thread.
@@ -125,7 +141,7 @@ pub(in crate::peer) fn spawn_snapshot_sender(
 fn report_send_result(
     link: &PeerLink,
     number: SnapshotNumber,
-    sent: io::Result<(SnapshotFormat, u64)>,
+    sent: io::Result<(SnapshotFormat, SentBytes)>,
     started: Instant,
 ) {
     let (to, took) = (link.id, started.elapsed());
@@ -138,7 +154,7 @@ fn report_send_result(
     match &sent {
         Ok((form, bytes)) => {
             let form = form.name();
-            info!("remote-peer-id" = %to, form, bytes, took = %format_args!("{took:?}"), "sent database snapshot");
+            info!("remote-peer-id" = %to, form, bytes = bytes.plain, "wire-bytes" = bytes.wire, took = %format_args!("{took:?}"), "sent database snapshot");
             link.status.mark_active();
             metrics
                 .snapshot_send_success
@@ -170,8 +186,11 @@ async fn post_snapshot(
     link: &PeerLink,
     mut message: raftpb::Message,
     mut snapshot: BackendExport,
-) -> io::Result<(SnapshotFormat, u64)> {
-    let format = negotiate_snapshot_format(link).await?;
+) -> io::Result<(SnapshotFormat, SentBytes)> {
+    let PeerSupport {
+        format,
+        has_compression,
+    } = negotiate_snapshot_format(link).await?;
     if format == SnapshotFormat::Database {
         // An etcd member may run an older release.
         snapshot = snapshot.with_cluster_format_version();
@@ -181,13 +200,18 @@ async fn post_snapshot(
     let mut head = BytesMut::new();
     head.put_u64(message.encoded_len() as u64);
     message.encode_raw(&mut head);
-    let (chunks, mut rest) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+    let blocks = has_compression.then(BlockEncoder::new).transpose()?;
+    // A block's header takes a place of its own.
+    let (chunks, mut rest) =
+        mpsc::channel(BUFFERED_CHUNKS_MAX * (1 + usize::from(has_compression)));
     let throttle = SnapshotThrottle::new(link.local_context().latency.clone());
     let encoded = run_on_new_thread("snapshot", move || {
         let out = ThrottledChunkSender {
             chunks,
             throttle,
-            bytes_sent: 0,
+            blocks,
+            cpu_wait: CpuWaitMeter::default(),
+            bytes_sent: SentBytes::default(),
         };
         let streamed = match format {
             SnapshotFormat::Database => {
@@ -216,6 +240,9 @@ async fn post_snapshot(
     headers.push(("Content-Type", "application/octet-stream".to_owned()));
     headers.push((MEMORY_HEADER, footprint.memory_bytes.to_string()));
     headers.push((DISK_HEADER, footprint.disk_bytes.to_string()));
+    if has_compression {
+        headers.push((COMPRESSION_HEADER.0, COMPRESSION_HEADER.1.to_owned()));
+    }
     let request = OutgoingRequest {
         method: "POST",
         path: format.request_path().to_owned(),
@@ -232,29 +259,32 @@ async fn post_snapshot(
     }
     pipeline::check_post_status_and_stop_if_removed(link, (status, history), &text)?;
     let bytes = encoded.await.map_err(io::Error::other)??;
-    link.sent_bytes.add(bytes);
+    link.sent_bytes.add(bytes.wire);
     Ok((format, bytes))
 }
 
-async fn negotiate_snapshot_format(link: &PeerLink) -> io::Result<SnapshotFormat> {
+async fn negotiate_snapshot_format(link: &PeerLink) -> io::Result<PeerSupport> {
     let headers = dialing::peer_request_headers(link.local_context(), None);
     let request = PeerRequest::get(FILES_PATH).with_headers(headers);
     let response = link.request(&request, IDLE_TIMEOUT, Ok).await?;
     Ok(parse_format_response(response.status, &response.body))
 }
 
-fn parse_format_response(status: u16, text: &[u8]) -> SnapshotFormat {
-    let newest = std::str::from_utf8(text).ok();
-    let newest = newest.and_then(|text| text.trim().parse::<u32>().ok());
-    match newest {
-        Some(newest) if status == 200 && newest >= stream::FORM => SnapshotFormat::Files,
-        // A peer that runs etcd does not know the path, and every peer reads etcd's database file.
-        _ => SnapshotFormat::Database,
+fn parse_format_response(status: u16, text: &[u8]) -> PeerSupport {
+    let text = std::str::from_utf8(text).ok().filter(|_| status == 200);
+    let newest = text.and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    PeerSupport {
+        format: match newest >= FILES_VERSION {
+            true => SnapshotFormat::Files,
+            // A peer that runs etcd does not know the path, and every peer reads etcd's database file.
+            false => SnapshotFormat::Database,
+        },
+        has_compression: newest >= COMPRESSION_VERSION,
     }
 }
 
 pub(in crate::peer) fn supported_format_response(links: &PeerLinks) -> HttpResponse {
-    let text = format!("{}\n", stream::FORM);
+    let text = format!("{COMPRESSION_VERSION}\n");
     with_cluster_id_header(
         links.local_context().identity,
         http_responses::ok("text/plain", text),
@@ -264,18 +294,33 @@ pub(in crate::peer) fn supported_format_response(links: &PeerLinks) -> HttpRespo
 struct ThrottledChunkSender {
     chunks: mpsc::Sender<Bytes>,
     throttle: SnapshotThrottle,
-    bytes_sent: u64,
+    /// `None` if the peer accepts no compression.
+    blocks: Option<BlockEncoder>,
+    cpu_wait: CpuWaitMeter,
+    bytes_sent: SentBytes,
 }
 
 impl ThrottledChunkSender {
     /// Waits for the throttle, then sends the chunk. Returns false if the receiver is gone.
     fn send(&mut self, bytes: Bytes) -> bool {
-        self.bytes_sent += bytes.len() as u64;
+        self.bytes_sent.plain += bytes.len() as u64;
+        // The throttle protects the disk, so it counts the bytes before compression.
         let pause = self.throttle.delay_before_sending(bytes.len() as u64);
         if !pause.is_zero() {
             kvorum_threads::sleep(pause);
         }
-        self.chunks.blocking_send(bytes).is_ok()
+        let mut enqueue = |bytes: Bytes| {
+            self.bytes_sent.wire += bytes.len() as u64;
+            self.chunks.blocking_send(bytes).is_ok()
+        };
+        let Some(blocks) = &mut self.blocks else {
+            return enqueue(bytes);
+        };
+        let block = blocks.encode(bytes);
+        let ready_at = Instant::now();
+        let is_open = block.into_iter().all(enqueue);
+        blocks.record_waits(ready_at.elapsed(), self.cpu_wait.take_wait());
+        is_open
     }
 }
 
@@ -284,18 +329,18 @@ fn stream_snapshot_as_database_file(
     snapshot: &BackendExport,
     head: Bytes,
     mut out: ThrottledChunkSender,
-) -> Result<u64, BackendError> {
+) -> Result<SentBytes, BackendError> {
     let mut sizing = BackendSizer::new(snapshot);
     while sizing.step(SIZING_PAIRS)? {
         // Sizing sends nothing, so only this check notices that the transfer has been given up.
         if out.chunks.is_closed() {
-            return Ok(0);
+            return Ok(out.bytes_sent);
         }
     }
     let layout = sizing.finish()?;
     let mut encoding = BackendEncoder::new(snapshot, layout)?;
     if out.chunks.blocking_send(head).is_err() {
-        return Ok(0);
+        return Ok(out.bytes_sent);
     }
     while let Some(chunk) = encoding.next_chunk(CHUNK_BYTES)? {
         if !out.send(chunk) {
@@ -310,10 +355,10 @@ fn stream_snapshot_as_checkpoint_files(
     snapshot: &BackendExport,
     head: Bytes,
     mut out: ThrottledChunkSender,
-) -> Result<u64, BackendError> {
+) -> Result<SentBytes, BackendError> {
     let mut sending = SnapshotStreamEncoder::new(snapshot);
     if out.chunks.blocking_send(head).is_err() {
-        return Ok(0);
+        return Ok(out.bytes_sent);
     }
     loop {
         let keep_going = match sending.step()? {
@@ -334,19 +379,23 @@ mod tests {
 
     #[test]
     fn checkpoint_file_snapshots_require_peer_to_advertise_support() {
-        for (status, text, form) in [
-            (200, "1\n", SnapshotFormat::Files),
-            (200, "2", SnapshotFormat::Files),
-            (200, "0", SnapshotFormat::Database),
-            (200, "", SnapshotFormat::Database),
-            (200, "<html>", SnapshotFormat::Database),
-            (404, "404 page not found\n", SnapshotFormat::Database),
-            (404, "1", SnapshotFormat::Database),
-            (405, "Method Not Allowed\n", SnapshotFormat::Database),
+        for (status, text, format, has_compression) in [
+            (200, "1\n", SnapshotFormat::Files, false),
+            (200, "2\n", SnapshotFormat::Files, true),
+            (200, "3", SnapshotFormat::Files, true),
+            (200, "0", SnapshotFormat::Database, false),
+            (200, "", SnapshotFormat::Database, false),
+            (200, "<html>", SnapshotFormat::Database, false),
+            (404, "404 page not found\n", SnapshotFormat::Database, false),
+            (404, "2", SnapshotFormat::Database, false),
+            (405, "Method Not Allowed\n", SnapshotFormat::Database, false),
         ] {
             assert_eq!(
                 parse_format_response(status, text.as_bytes()),
-                form,
+                PeerSupport {
+                    format,
+                    has_compression
+                },
                 "{status} {text:?}"
             );
         }
