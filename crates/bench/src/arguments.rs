@@ -285,7 +285,6 @@ impl LoadArguments {
             rate: self.rate,
             slice_seconds: self.slice_seconds,
             is_json: false,
-            is_v2: false,
             has_distinct_values: false,
         })
     }
@@ -397,7 +396,7 @@ pub(crate) struct SuiteArguments {
 
 #[derive(Args)]
 pub(crate) struct CompareArguments {
-    /// Comma-separated scenario names; `name*` matches a prefix
+    /// Comma-separated scenario names; one `*` in a name matches any text
     #[arg(long, value_delimiter = ',', required = true)]
     pub(crate) scenarios: Vec<String>,
     /// Base name of the output files [default: the date and `compare`]
@@ -433,7 +432,7 @@ pub(crate) struct ComparisonOptions {
     /// Fail if A needs more than this multiple of B's CPU for any operation, such as 1.05
     #[arg(long, requires = "together")]
     pub(crate) cpu_ratio_max: Option<f64>,
-    /// Rounds per server and scenario [default: 5; quick: 2]
+    /// Rounds per server and scenario [default: 5; quick: 2; features: 1]
     #[arg(long)]
     rounds: Option<usize>,
     /// Warm-up time in seconds [default: 2; quick: 0.5]
@@ -448,16 +447,16 @@ pub(crate) struct ComparisonOptions {
     /// Overload suite: anonymous memory above which a member is killed
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..))]
     memory_limit_mib: u32,
-    /// Overload suite: the release that stands in for official etcd in the v2 loads
+    /// Overload and features suites: the release that stands in for official etcd in the v2 loads
     #[arg(long, default_value = "target/peers/etcd-3.4.23/etcd")]
     v2_etcd: PathBuf,
     /// Kubernetes suite: passes through the faults, of 15 minutes each (quick: 3); with 3 or more, fail if memory or disk use keeps growing
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     passes: u32,
-    /// Waits suite: the official etcd to switch from and back to, with its etcdctl next to it
+    /// Waits and features suites: the official etcd to switch from and back to, with its etcdctl next to it
     #[arg(long, default_value = NEWEST_ETCD)]
     etcd: PathBuf,
-    /// Clientv3 and objects suites: directory of the Go programs that `cargo xtask peers` builds
+    /// Clientv3, features and objects suites: directory of the Go programs that `cargo xtask peers` builds
     #[arg(long, default_value = "target/peers/client-go")]
     go_programs: PathBuf,
     /// Extra flag for all servers; can be repeated
@@ -526,7 +525,7 @@ impl ComparisonOptions {
         let title = format!("{}: {}", names.join(" and "), name);
         Ok(ComparisonPlan {
             size,
-            rounds: self.rounds.unwrap_or(size.default_rounds()),
+            rounds: self.rounds,
             times,
             overload: self.overload_settings()?,
             etcd: self.etcd.clone(),

@@ -22,7 +22,8 @@ pub(crate) struct ComparisonPlan {
     pub(crate) sides: Vec<(PathBuf, String)>,
     pub(crate) flags: Vec<String>,
     pub(crate) size: SuiteSize,
-    pub(crate) rounds: usize,
+    /// `None` leaves the number to the size and the scenario.
+    pub(crate) rounds: Option<usize>,
     /// Whether both sides run each round at the same time.
     pub(crate) is_simultaneous: bool,
     pub(crate) times: RunDurations,
@@ -47,7 +48,8 @@ pub(crate) fn run_comparison(
     plan: &ComparisonPlan,
     groups: &[ScenarioGroup],
 ) -> Result<BenchmarkResults> {
-    ensure!(plan.rounds > 0, "--rounds must be at least 1");
+    let rounds_max = plan.rounds.unwrap_or(plan.size.default_rounds());
+    ensure!(rounds_max > 0, "--rounds must be at least 1");
     ensure!(
         (1..=2).contains(&plan.sides.len()),
         "--a and --b must name one or two server binaries to benchmark, got {}",
@@ -72,7 +74,7 @@ pub(crate) fn run_comparison(
         machine: MachineInfo::detect(),
         sides: sides.collect::<Result<_>>()?,
         flags: plan.flags.clone(),
-        rounds: plan.rounds,
+        rounds: rounds_max,
         is_simultaneous: plan.is_simultaneous,
         warm_up_seconds: plan.times.warm_up.as_secs_f64(),
         seconds: plan.times.window.as_secs_f64(),
@@ -94,7 +96,9 @@ pub(crate) fn run_comparison(
             results
                 .scenarios
                 .push(describe_scenario(spec, &group.fixture));
-            let rounds = if spec.is_single_round { 1 } else { plan.rounds };
+            let is_once =
+                spec.is_single_round || spec.has_one_round_by_default && plan.rounds.is_none();
+            let rounds = if is_once { 1 } else { rounds_max };
             for round in 1..=rounds {
                 let outcomes = match runners.as_mut_slice() {
                     [a, b] if plan.is_simultaneous => run_together(a, b, spec),
@@ -131,7 +135,9 @@ fn describe_scenario(spec: &ScenarioSpec, fixture: &ScenarioClusterSpec) -> Scen
         what: spec.description.clone(),
         members: fixture.members,
         is_fresh: fixture.is_fresh,
-        written_before: if parts.is_empty() {
+        written_before: if fixture.prepare.is_some() {
+            format!("the row's input, {often}")
+        } else if parts.is_empty() {
             "nothing".to_owned()
         } else {
             parts.join("; ")
@@ -221,7 +227,7 @@ impl GroupRunner<'_> {
             true => self.plan.overload.server_environment(),
             false => Vec::new(),
         };
-        let servers = LocalCluster::start(LocalClusterConfig {
+        let mut servers = LocalCluster::start(LocalClusterConfig {
             binary: binary.to_owned(),
             environment,
             parent: self.plan.directory.clone(),
@@ -230,11 +236,17 @@ impl GroupRunner<'_> {
             memory_bytes: self.fixture.memory_bytes,
             has_tls: self.fixture.has_tls,
             delays: self.fixture.delays,
+            link_bytes_per_second: None,
             go_programs: self.plan.go_programs.clone(),
         })?;
+        let target = servers.target_all_members();
         if let Some(keys) = self.fixture.keys {
-            let target = servers.target_all_members();
             load::preload_keys(keys, keys.count, &target)?;
+        }
+        if let Some(prepare) = &self.fixture.prepare {
+            prepare(&mut servers)?;
+        }
+        if self.fixture.keys.is_some() || self.fixture.prepare.is_some() {
             usage::wait_for_background_writes(|| usage::disk_bytes_written(&target.pids));
             rustix::fs::sync();
         }

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
+use crate::endpoint::ServerEndpoint;
 use crate::keys::{self, KeySpace, XorshiftRng};
 use crate::poller::Poller;
 use crate::tally::{MeasurementWindow, RunStats};
@@ -26,7 +27,7 @@ pub(crate) fn connect_job(
     let poller = Poller::new()?;
     let mut connections = Vec::new();
     for index in 0..connection_count {
-        let connection = Http1Connection::open(target, index)?;
+        let connection = Http1Connection::open(target.endpoint_for_connection(index)?)?;
         poller.register(connection.reader.get_ref(), index)?;
         connections.push(connection);
     }
@@ -54,10 +55,10 @@ pub(crate) fn connect_job(
     })
 }
 
-/// Creates the nodes of the v2 workloads, unless an earlier round did.
-pub(crate) fn preload_v2_nodes(keys: KeySpace, target: &TargetServers) -> Result<()> {
+/// Creates v2 nodes in the directory `/bench`.
+pub(crate) fn preload_v2_nodes(keys: KeySpace, endpoint: &ServerEndpoint) -> Result<()> {
     const CONNECTIONS: usize = 128;
-    let connections = (0..CONNECTIONS).map(|index| Http1Connection::open(target, index));
+    let connections = (0..CONNECTIONS).map(|_| Http1Connection::open(endpoint));
     let mut connections = connections.collect::<Result<Vec<_>>>()?;
     let mut body = String::new();
     for requests in JsonWorkload::v2_put(keys).requests.chunks(CONNECTIONS) {
@@ -66,9 +67,6 @@ pub(crate) fn preload_v2_nodes(keys: KeySpace, target: &TargetServers) -> Result
         }
         for connection in &mut connections[..requests.len()] {
             connection.read_response(&mut body)?;
-        }
-        if body.contains("prevNode") {
-            break;
         }
     }
     Ok(())
@@ -172,15 +170,15 @@ impl JsonWorkload {
     }
 }
 
-struct Http1Connection {
+pub(crate) struct Http1Connection {
     reader: BufReader<TcpStream>,
     line: String,
     sent: Instant,
 }
 
 impl Http1Connection {
-    fn open(target: &TargetServers, index: usize) -> Result<Self> {
-        let address = target.endpoint_for_connection(index)?.address;
+    pub(crate) fn open(endpoint: &ServerEndpoint) -> Result<Self> {
+        let address = endpoint.address;
         let socket =
             TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
         socket.set_nodelay(true)?;
@@ -192,13 +190,23 @@ impl Http1Connection {
         })
     }
 
-    fn send(&mut self, request: &str) -> Result<()> {
+    pub(crate) fn send(&mut self, request: &str) -> Result<()> {
         self.sent = Instant::now();
         Ok(self.reader.get_mut().write_all(request.as_bytes())?)
     }
 
     /// Reads a response that has begun to arrive.
-    fn read_response(&mut self, body: &mut String) -> Result<()> {
+    pub(crate) fn read_response(&mut self, body: &mut String) -> Result<()> {
+        body.clear();
+        match self.read_head()? {
+            Some(length) => _ = (&mut self.reader).take(length).read_to_string(body)?,
+            None => while self.read_chunk(body)? {},
+        }
+        Ok(())
+    }
+
+    /// Returns the length of the body, or `None` if it comes in chunks.
+    pub(crate) fn read_head(&mut self) -> Result<Option<u64>> {
         let status = self.read_line()?;
         ensure!(
             matches!(status, "HTTP/1.1 200 OK" | "HTTP/1.1 201 Created"),
@@ -214,20 +222,16 @@ impl Http1Connection {
                 );
             }
         }
-        body.clear();
-        if let Some(length) = length {
-            (&mut self.reader).take(length).read_to_string(body)?;
-            return Ok(());
-        }
-        loop {
-            let length = u64::from_str_radix(self.read_line()?, 16)
-                .context("the server's HTTP response has an invalid chunk size")?;
-            (&mut self.reader).take(length).read_to_string(body)?;
-            self.read_line()?;
-            if length == 0 {
-                return Ok(());
-            }
-        }
+        Ok(length)
+    }
+
+    /// Appends the next chunk to `body`. Returns false at the end of the response.
+    pub(crate) fn read_chunk(&mut self, body: &mut String) -> Result<bool> {
+        let length = u64::from_str_radix(self.read_line()?, 16)
+            .context("the server's HTTP response has an invalid chunk size")?;
+        (&mut self.reader).take(length).read_to_string(body)?;
+        self.read_line()?;
+        Ok(length > 0)
     }
 
     fn read_line(&mut self) -> Result<&str> {

@@ -88,9 +88,6 @@ pub(crate) struct LoadConfig {
     /// Use the JSON gateway instead of gRPC.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_json: bool,
-    /// With `is_json`: use the v2 API instead of the gateway.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_v2: bool,
     /// Give each put its own value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_distinct_values: bool,
@@ -123,7 +120,6 @@ impl LoadConfig {
             rate: None,
             slice_seconds: None,
             is_json: false,
-            is_v2: false,
             has_distinct_values: false,
         }
     }
@@ -174,8 +170,6 @@ impl LoadConfig {
         }
         if self.is_json {
             let workload = match self.kind {
-                LoadKind::Put if self.is_v2 => JsonWorkload::v2_put(self.keys),
-                LoadKind::List if self.is_v2 => JsonWorkload::v2_list(self.keys),
                 LoadKind::Put => JsonWorkload::put(self.keys),
                 LoadKind::Range => JsonWorkload::range(self.keys),
                 LoadKind::List => JsonWorkload::list(self.keys),

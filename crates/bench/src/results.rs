@@ -11,6 +11,11 @@ use crate::load::LoadConfig;
 use crate::measure::RunResult;
 use crate::usage::MachineInfo;
 
+/// The figure that makes a scenario a row of the suite `features`: its time in milliseconds.
+pub(crate) const ROW_TIME: &str = "row_time";
+/// The time of that row's floor in milliseconds, if it has one.
+pub(crate) const ROW_FLOOR: &str = "row_floor";
+
 /// The results of one invocation of the benchmark tool.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct BenchmarkResults {

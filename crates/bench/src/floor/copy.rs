@@ -31,7 +31,10 @@ pub(crate) fn hash_and_copy_durably(sources: &[PathBuf], destination: &Path) -> 
     })
 }
 
-fn read_in_chunks(sources: &[PathBuf], mut consume: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+pub(crate) fn read_in_chunks(
+    sources: &[PathBuf],
+    mut consume: impl FnMut(&[u8]) -> Result<()>,
+) -> Result<()> {
     let mut buffer = vec![0; CHUNK_BYTES];
     for source in sources {
         let mut file =

@@ -69,6 +69,18 @@ impl GrpcConnection {
         Ok(connection)
     }
 
+    /// Connects for one method, whose responses [`GrpcConnection::receive_blocking`] waits for.
+    pub(crate) fn open_blocking(
+        endpoint: &ServerEndpoint,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<Self> {
+        let connection = Self::open(endpoint, &[path])?;
+        connection.wire.socket.set_nonblocking(false)?;
+        connection.wire.socket.set_read_timeout(Some(timeout))?;
+        Ok(connection)
+    }
+
     /// Makes one blocking call on a new connection.
     pub(crate) fn call_unary(
         endpoint: &ServerEndpoint,
@@ -92,7 +104,8 @@ impl GrpcConnection {
         timeout: Duration,
         on_message: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
-        Self::open(endpoint, &[path])?.call_blocking(path, message, timeout, on_message)
+        Self::open_blocking(endpoint, path, timeout)?
+            .call_blocking(path, message, timeout, on_message)
     }
 
     /// Like `call_unary`, but passes the response to `on_chunk` as it arrives, without copying it.
@@ -103,7 +116,7 @@ impl GrpcConnection {
         timeout: Duration,
         mut on_chunk: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
-        let mut connection = Self::open(endpoint, &[path])?;
+        let mut connection = Self::open_blocking(endpoint, path, timeout)?;
         connection.receive_in_chunks();
         let mut prefix_bytes = reader::PREFIX_BYTES;
         connection.call_blocking(path, message, timeout, |chunk| {
@@ -125,18 +138,27 @@ impl GrpcConnection {
         timeout: Duration,
         mut on_message: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
-        self.wire.socket.set_nonblocking(false)?;
-        self.wire.socket.set_read_timeout(Some(timeout))?;
         self.outbox.start_server_streaming_call(message);
+        self.receive_blocking(path, timeout, |message| on_message(message).map(|()| false))
+    }
+
+    /// Sends what is queued, and receives until the call ends or `on_message` returns true.
+    pub(crate) fn receive_blocking(
+        &mut self,
+        path: &str,
+        timeout: Duration,
+        mut on_message: impl FnMut(&[u8]) -> Result<bool>,
+    ) -> Result<()> {
         self.flush()?;
+        let mut has_enough = false;
         let mut end: Option<CallStatus> = None;
         let mut last_message_at = Instant::now();
-        while end.is_none() {
+        while end.is_none() && !has_enough {
             let read = self.receive_events(|event, _| {
                 match event {
                     ConnectionEvent::Message { message, .. } => {
                         last_message_at = Instant::now();
-                        on_message(message)?;
+                        has_enough |= on_message(message)?;
                     }
                     ConnectionEvent::End { end: last, .. } => end = Some(last),
                     ConnectionEvent::GoAway { .. } => {}

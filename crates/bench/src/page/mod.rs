@@ -2,6 +2,7 @@
 
 mod chart;
 mod charts;
+mod features;
 mod overload;
 mod table;
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use super::features;
 use crate::measure::{RunResult, ServerUsage};
 use crate::page;
 use crate::results::{BenchmarkResults, ScenarioInfo, median};
@@ -14,12 +15,14 @@ pub(crate) fn render_report(results: &BenchmarkResults) -> String {
     let mut page = MarkdownBuilder(String::new());
     page.add_line(&format!("# {}\n", results.title));
     write_introduction(results, &mut page);
+    features::write_summary(results, &mut page, "##");
     write_chart_links(results, &mut page);
     write_cpu_ratio_section(results, &mut page);
     write_throughput_section(results, &mut page);
     write_latency_section(results, &mut page);
     write_figures_section(results, &mut page);
     write_waits_section(results, &mut page, "##", [RATIO, PLAIN]);
+    features::write_all_rows(results, &mut page);
     page.0 += &super::overload::render_sections(results);
     write_memory_section(results, &mut page);
     write_cpu_steal_section(results, &mut page);
@@ -43,6 +46,11 @@ pub(crate) fn replace_results_section(text: &str, results: &BenchmarkResults) ->
         describe_machine(results)
     ));
     page.add_line(&format!("\n```\n{}\n```\n", results.command));
+    if features::write_summary(results, &mut page, "###")
+        && (report_rows(results).next().is_some() || has_figures(results))
+    {
+        page.add_line("### Loads\n");
+    }
     write_metric_table(
         results,
         &mut page,
@@ -55,7 +63,7 @@ pub(crate) fn replace_results_section(text: &str, results: &BenchmarkResults) ->
         ],
     );
     if has_figures(results) {
-        write_figures_table(results, &mut page, PLAIN);
+        write_figures_table(results, &mut page, PLAIN, |it| has_own_figures(results, it));
     }
     write_chart_links(results, &mut page);
     write_waits_section(results, &mut page, "###", [BRIEF, &[Cell::A]]);
@@ -68,19 +76,19 @@ fn write_chart_links(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
     }
 }
 
-struct MarkdownBuilder(String);
+pub(super) struct MarkdownBuilder(String);
 
 impl MarkdownBuilder {
-    fn add_line(&mut self, text: &str) {
+    pub(super) fn add_line(&mut self, text: &str) {
         // Writing to a string does not fail.
         let _ = writeln!(self.0, "{text}");
     }
 
-    fn add_table_row(&mut self, cells: &[String]) {
+    pub(super) fn add_table_row(&mut self, cells: &[String]) {
         self.add_line(&format!("| {} |", cells.join(" | ")));
     }
 
-    fn add_table_header(&mut self, cells: &[String]) {
+    pub(super) fn add_table_header(&mut self, cells: &[String]) {
         self.add_table_row(cells);
         let rule = cells.iter().enumerate();
         let rule = rule.map(|(index, _)| if index == 0 { "---" } else { "---:" });
@@ -188,19 +196,19 @@ pub(super) fn format_number(number: f64) -> String {
     }
 }
 
-fn format_cell(number: Option<f64>) -> String {
+pub(super) fn format_cell(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), format_number)
 }
 
 /// One of the cells that a table can have for a metric.
 #[derive(Clone, Copy)]
-enum Cell {
+pub(super) enum Cell {
     A,
     B,
     Ratio,
 }
 
-const RATIO: &[Cell] = &[Cell::A, Cell::B, Cell::Ratio];
+pub(super) const RATIO: &[Cell] = &[Cell::A, Cell::B, Cell::Ratio];
 const PLAIN: &[Cell] = &[Cell::A, Cell::B];
 const BRIEF: &[Cell] = &[Cell::A, Cell::Ratio];
 
@@ -243,6 +251,9 @@ fn write_metric_table(
     page: &mut MarkdownBuilder,
     columns: &[MetricColumn<'_>],
 ) {
+    if report_rows(results).next().is_none() {
+        return;
+    }
     let mut head = vec![String::new()];
     for (what, cells, _) in columns {
         head.extend(column_titles(results, what, cells));
@@ -349,7 +360,7 @@ fn write_memory_section(results: &BenchmarkResults, page: &mut MarkdownBuilder) 
 fn write_figures_section(results: &BenchmarkResults, page: &mut MarkdownBuilder) {
     if has_figures(results) {
         page.add_line("## Other metrics\n");
-        write_figures_table(results, page, RATIO);
+        write_figures_table(results, page, RATIO, |it| has_own_figures(results, it));
     }
 }
 
@@ -357,14 +368,24 @@ fn has_figures(results: &BenchmarkResults) -> bool {
     results
         .scenarios
         .iter()
-        .any(|scenario| !scenario.figures.is_empty() && !is_wait(scenario))
+        .any(|scenario| has_own_figures(results, scenario))
 }
 
-fn write_figures_table(results: &BenchmarkResults, page: &mut MarkdownBuilder, cells: &[Cell]) {
+/// Whether the scenario has figures that no section of their own shows.
+fn has_own_figures(results: &BenchmarkResults, scenario: &ScenarioInfo) -> bool {
+    !scenario.figures.is_empty() && !is_wait(scenario) && !features::shows(results, scenario)
+}
+
+pub(super) fn write_figures_table(
+    results: &BenchmarkResults,
+    page: &mut MarkdownBuilder,
+    cells: &[Cell],
+    includes: impl Fn(&ScenarioInfo) -> bool,
+) {
     let mut head = vec![String::new(), "metric".to_owned()];
     head.extend(column_titles(results, "", cells));
     page.add_table_header(&head);
-    for scenario in results.scenarios.iter().filter(|it| !is_wait(it)) {
+    for scenario in results.scenarios.iter().filter(|it| includes(it)) {
         let mut label = scenario.what.clone();
         for figure in &scenario.figures {
             let metric = match figure.unit.as_str() {

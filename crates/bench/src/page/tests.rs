@@ -7,8 +7,8 @@ use crate::latency::Percentiles;
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::{CpuSteal, RunResult, ServerUsage, TimeSlice};
 use crate::results::{
-    BenchmarkResults, ComparedServer, RoundOutcome, RoundRecord, ScenarioInfo, ScenarioMetricInfo,
-    TimeSeries,
+    BenchmarkResults, ComparedServer, ROW_FLOOR, ROW_TIME, RoundOutcome, RoundRecord, ScenarioInfo,
+    ScenarioMetricInfo, TimeSeries,
 };
 use crate::usage::{MachineInfo, MemoryUsage};
 
@@ -249,6 +249,74 @@ fn summary_replaces_only_the_results_section() {
         "{page}"
     );
     assert_eq!(replace_results_section("Intro\n", &results), None);
+}
+
+#[test]
+fn summary_leads_with_the_conditions_and_names_the_five_worst_rows() {
+    let mut results = BenchmarkResults {
+        scenarios: Vec::new(),
+        turns: Vec::new(),
+        ..sample_results()
+    };
+    // Each has the figure of A, that of B, and the floor.
+    for (name, figure, numbers) in [
+        ("grpc-a-small", ROW_TIME, [Some(0.1), Some(1.0), None]),
+        ("grpc-b-small", ROW_TIME, [Some(3000.0), Some(1000.0), None]),
+        ("grpc-c-small", ROW_TIME, [Some(0.6), Some(1.0), None]),
+        ("grpc-failed-small", ROW_TIME, [None, Some(1.0), None]),
+        ("join-d-large", ROW_TIME, [Some(9.0), Some(10.0), Some(8.0)]),
+        ("etcdctl-e-small", ROW_TIME, [Some(26.0), None, Some(10.0)]),
+        ("etcdctl-f-small", ROW_TIME, [Some(130.0), None, Some(10.0)]),
+        ("sites-get", "mean", [Some(1.0), Some(2.0), None]),
+        ("stall-leader", "put", [Some(3.0), Some(300.0), None]),
+        ("leader-kill", "gap", [Some(4.0), Some(1000.0), None]),
+    ] {
+        let mut scenario = sample_results().scenarios.remove(1);
+        (scenario.name, scenario.what) = (name.to_owned(), "it".to_owned());
+        scenario.figures[0].name = figure.to_owned();
+        results.scenarios.push(scenario);
+        for ((side, figure), number) in [('a', figure), ('b', figure), ('a', ROW_FLOOR)]
+            .into_iter()
+            .zip(numbers)
+        {
+            results.turns.extend(number.map(|number| RoundRecord {
+                scenario: name.to_owned(),
+                side,
+                round: 1,
+                outcome: RoundOutcome::default().with_figure(figure, number),
+            }));
+        }
+    }
+    let page = replace_results_section("## Results\n", &results).unwrap();
+    let mut rest = page.as_str();
+    for expected in [
+        "### Failover",
+        "| 4.00 | 1000 |",
+        "### A slow disk",
+        "| 3.00 | 300 | 0.01 |",
+        "### Three sites",
+        "| 1.00 | 2.00 | 0.50 |",
+        "| **A/B** | 4 | 2 | 0.10 | 0.75 | 3.00 |",
+        "| `grpc` | 3 | 1 | 0.10 | 0.60 | 3.00 |",
+        "| **A/floor** | 2 | 0 | 2.60 | 7.80 | 13.0 |",
+        "nothing to compare with: 1.",
+        "`etcdctl-f-small` | 130 ms | - | - | 10.0 ms | 13.0 |",
+        "`grpc-b-small` | 3.00 s | 1.00 s | 3.00 | - | - |",
+        "`etcdctl-e-small`",
+        "`grpc-c-small` | 600 µs |",
+        "`join-d-large`",
+        "### A new member",
+    ] {
+        rest = rest
+            .split_once(expected)
+            .unwrap_or_else(|| panic!("{expected}\nin\n{page}"))
+            .1;
+    }
+    assert!(
+        !page.contains("grpc-a-small") && !page.contains("### Loads"),
+        "{page}"
+    );
+    assert!(markdown(&results).contains("`grpc-a-small` | 100 µs |"));
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::slow_link;
 
@@ -55,4 +56,15 @@ impl Delays {
             .args(command.get_args());
         wrapper
     }
+}
+
+/// Holds the syncs of a process that runs under [`SLOW_DISK`], by pausing its only child, which lets each sync continue.
+pub(super) fn stall_disk(pid: u32, duration: Duration) -> Result<()> {
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    let supervisor = children.trim().parse().ok().and_then(Pid::from_raw);
+    let supervisor =
+        supervisor.with_context(|| format!("process {pid} does not run under {SLOW_DISK}"))?;
+    kill_process(supervisor, Signal::STOP)?;
+    std::thread::sleep(duration);
+    Ok(kill_process(supervisor, Signal::CONT)?)
 }

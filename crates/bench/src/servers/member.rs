@@ -13,9 +13,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::LocalClusterConfig;
 use super::limit::MemoryCgroup;
 use super::port::ReservedPort;
-use super::slow_link::SlowLink;
+use super::slow_link::{LinkShape, SlowLink};
 use crate::api;
 use crate::endpoint::ServerEndpoint;
+use crate::json_load::Http1Connection;
 
 /// The startup timeout is generous, because a server may have to load a large store before it serves reads.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -23,6 +24,16 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(600);
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Poll interval while a process starts or exits.
 const POLL: Duration = Duration::from_millis(2);
+
+#[derive(Clone, Copy)]
+pub(crate) enum ProxyKind {
+    /// `etcd grpc-proxy`.
+    Grpc,
+    /// `etcd gateway`.
+    Tcp,
+    /// `etcd --proxy on`.
+    V2,
+}
 
 pub(super) struct ServerProcess {
     name: String,
@@ -79,8 +90,8 @@ impl ServerProcess {
             .is_some())
     }
 
-    pub(super) fn delay_peer_traffic(&mut self, delay: Duration) -> Result<()> {
-        self.slow_link = Some(SlowLink::start(self.peer_port.address, delay)?);
+    pub(super) fn slow_down_peer_traffic(&mut self, shape: LinkShape) -> Result<()> {
+        self.slow_link = Some(SlowLink::start(self.peer_port.address, shape)?);
         Ok(())
     }
 
@@ -161,19 +172,42 @@ impl ServerProcess {
         self.spawn_with_log(command, setup)
     }
 
-    pub(super) fn spawn_grpc_proxy(
+    /// Runs this process as a proxy for `member`, and waits for a read through it.
+    pub(super) fn start_proxy(
         &mut self,
         setup: &LocalClusterConfig,
-        member: SocketAddr,
+        kind: ProxyKind,
+        member: &Self,
     ) -> Result<()> {
-        let mut command = Command::new(&setup.binary);
-        command
-            .args(["grpc-proxy", "start"])
-            .arg(format!("--endpoints={member}"))
-            .arg(format!("--listen-addr={}", self.client.address))
-            .arg(format!("--advertise-client-url={}", self.client.address))
-            .arg(format!("--data-dir={}", self.data_directory().display()));
-        self.spawn_with_log(command, setup)
+        let (mut command, address) = (Command::new(&setup.binary), self.client.address);
+        let addresses = [
+            format!("--endpoints={}", member.client.address),
+            format!("--listen-addr={address}"),
+        ];
+        let data = format!("--data-dir={}", self.data_directory().display());
+        match kind {
+            ProxyKind::Grpc => command
+                .args(["grpc-proxy", "start", &data])
+                .args(addresses)
+                .arg(format!("--advertise-client-url={address}")),
+            ProxyKind::Tcp => command.args(["gateway", "start"]).args(addresses),
+            ProxyKind::V2 => command
+                .args(["--proxy=on", &data])
+                .arg(format!("--listen-client-urls={}", self.url(address)))
+                .arg(format!(
+                    "--initial-cluster={}",
+                    member.initial_cluster_entry()
+                )),
+        };
+        self.spawn_with_log(command, setup)?;
+        match kind {
+            ProxyKind::Grpc | ProxyKind::Tcp => self.wait_until_serving(false, START_TIMEOUT),
+            ProxyKind::V2 => self.wait_until_answering(START_TIMEOUT, |endpoint| {
+                let mut connection = Http1Connection::open(endpoint)?;
+                connection.send("GET /v2/keys/ HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+                connection.read_head().map(drop)
+            }),
+        }
     }
 
     fn spawn_with_log(&mut self, mut command: Command, setup: &LocalClusterConfig) -> Result<()> {
@@ -203,10 +237,19 @@ impl ServerProcess {
         serializable: bool,
         timeout: Duration,
     ) -> Result<()> {
+        self.wait_until_answering(timeout, |endpoint| {
+            api::probe_read(endpoint, serializable, timeout).map(drop)
+        })
+    }
+
+    fn wait_until_answering(
+        &mut self,
+        timeout: Duration,
+        read: impl Fn(&ServerEndpoint) -> Result<()>,
+    ) -> Result<()> {
         let started = Instant::now();
         loop {
-            let response = api::probe_read(&self.client, serializable, timeout);
-            let Err(error) = response else {
+            let Err(error) = read(&self.client) else {
                 return Ok(());
             };
             let process = self.process.as_mut().with_context(|| {

@@ -21,8 +21,12 @@ use crate::api;
 use crate::endpoint::ServerEndpoint;
 use crate::target::TargetServers;
 pub(crate) use delays::Delays;
+pub(crate) use member::ProxyKind;
 use member::START_TIMEOUT;
 use member::ServerProcess;
+pub(crate) use port::ReservedPort;
+use slow_link::LinkShape;
+pub(crate) use slow_link::measure_slow_transfer;
 
 /// How long a cluster may take to agree on a leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,6 +54,8 @@ pub(crate) struct LocalClusterConfig {
     pub(crate) has_tls: bool,
     /// Added to syncs and to messages between members.
     pub(crate) delays: Option<Delays>,
+    /// Limits each connection to the peer port of the members that are added from now on.
+    pub(crate) link_bytes_per_second: Option<u64>,
     /// The directory of the Go programs `load` and `slowdisk`.
     pub(crate) go_programs: PathBuf,
 }
@@ -128,8 +134,15 @@ impl LocalCluster {
         if let Some(bytes) = self.setup.memory_bytes {
             member.limit_memory(bytes)?;
         }
-        if let Some(delays) = self.setup.delays {
-            member.delay_peer_traffic(delays.link)?;
+        let link = LinkShape {
+            delay: self
+                .setup
+                .delays
+                .map_or(Duration::ZERO, |delays| delays.link),
+            bytes_per_second: self.setup.link_bytes_per_second,
+        };
+        if link != LinkShape::default() {
+            member.slow_down_peer_traffic(link)?;
         }
         Ok(member)
     }
@@ -167,6 +180,18 @@ impl LocalCluster {
         }
     }
 
+    pub(crate) fn endpoint(&self, index: usize) -> ServerEndpoint {
+        self.members[index].client.clone()
+    }
+
+    /// Holds every sync of a member for `duration`. The cluster must have [`Delays`].
+    pub(crate) fn stall_disk(&self, index: usize, duration: Duration) -> Result<()> {
+        delays::stall_disk(
+            self.pid(index).context("the member is not running")?,
+            duration,
+        )
+    }
+
     /// The addresses on which the members listen for each other.
     pub(crate) fn peer_addresses(&self) -> Vec<SocketAddr> {
         self.members
@@ -175,14 +200,16 @@ impl LocalCluster {
             .collect()
     }
 
-    /// Starts a gRPC proxy in front of one member. The result connects to the proxy, and measures it with the members.
-    pub(crate) fn start_grpc_proxy(&mut self, index: usize) -> Result<TargetServers> {
+    /// Starts a proxy in front of one member, and stops any earlier one. The result connects to the proxy, and measures
+    /// it with the members.
+    pub(crate) fn start_proxy(&mut self, kind: ProxyKind, index: usize) -> Result<TargetServers> {
         let mut target = self.target_all_members();
+        self.members_created += 1;
+        let name = format!("proxy{}", self.members_created);
         let proxy = self
             .proxy
-            .insert(ServerProcess::new(&self.folder, "proxy", None)?);
-        proxy.spawn_grpc_proxy(&self.setup, self.members[index].client.address)?;
-        proxy.wait_until_serving(false, START_TIMEOUT)?;
+            .insert(ServerProcess::new(&self.folder, &name, None)?);
+        proxy.start_proxy(&self.setup, kind, &self.members[index])?;
         target.endpoints = vec![proxy.client.clone()];
         target.pids.extend(proxy.pid());
         Ok(target)
@@ -373,9 +400,12 @@ impl LocalCluster {
     }
 
     /// Adds and starts a member. Returns its index and the time it took to catch up.
-    pub(crate) fn add_member_and_time_catch_up(&mut self) -> Result<(usize, Duration)> {
+    pub(crate) fn add_member_and_time_catch_up(
+        &mut self,
+        is_learner: bool,
+    ) -> Result<(usize, Duration)> {
         let leader = self.members[self.wait_for_leader()?].client.clone();
-        let index = self.register_member(&leader, false)?;
+        let index = self.register_member(&leader, is_learner)?;
         let cluster = self.initial_cluster();
         let started = Instant::now();
         let committed = api::status(&leader, START_TIMEOUT)?.raft_index;
@@ -428,13 +458,14 @@ impl Drop for LocalCluster {
 }
 
 /// A cluster rejects changes until its members have been connected for a few seconds.
-fn retry_until_connected<T>(change: impl Fn() -> Result<T>) -> Result<()> {
+pub(crate) fn retry_until_connected<T>(mut change: impl FnMut() -> Result<T>) -> Result<T> {
     let first_attempt = Instant::now();
-    while let Err(error) = change() {
-        ensure!(first_attempt.elapsed() < JOIN_TIMEOUT, error);
-        std::thread::sleep(JOIN_POLL);
+    loop {
+        match change() {
+            Err(_) if first_attempt.elapsed() < JOIN_TIMEOUT => std::thread::sleep(JOIN_POLL),
+            outcome => return outcome,
+        }
     }
-    Ok(())
 }
 
 pub(crate) fn is_kvorum(binary: &Path) -> Result<bool> {

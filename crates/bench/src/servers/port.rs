@@ -8,13 +8,13 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
 /// A loopback port that is bound but not listening. Linux gives it to no outgoing connection, yet a server that sets
 /// `SO_REUSEADDR`, as etcd and Kvorum do, can listen on it.
-pub(super) struct ReservedPort {
-    pub(super) address: SocketAddr,
+pub(crate) struct ReservedPort {
+    pub(crate) address: SocketAddr,
     _socket: OwnedFd,
 }
 
 impl ReservedPort {
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let socket = net::socket_with(
             AddressFamily::INET,
             SocketType::STREAM,

@@ -4,14 +4,12 @@ use std::time::Duration;
 
 use super::{
     ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize, control_plane,
-    ensure_no_failed_calls, failover, fixed_rate_puts, scale_load_to_suite_size,
-    with_authenticated_user,
+    ensure_no_failed_calls, fixed_rate_puts, scale_load_to_suite_size, with_authenticated_user,
 };
-use crate::endpoint::ServerEndpoint;
 use crate::keys::KeySpace;
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure;
-use crate::results::{RoundOutcome, TimeSeries, median};
+use crate::results::RoundOutcome;
 use crate::usage::MemoryUsage;
 
 const MEMBERS: usize = 3;
@@ -28,10 +26,6 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
                 ..ScenarioClusterSpec::empty_each_round(MEMBERS)
             },
             scenarios: tls_scenarios(size),
-        },
-        ScenarioGroup {
-            fixture: ScenarioClusterSpec::preloaded(MEMBERS, KeySpace::with_short_keys(100, 256)),
-            scenarios: vec![leader_kill_scenario(size), leader_sigterm_scenario(size)],
         },
         member_join_group(
             "member-join",
@@ -108,84 +102,6 @@ fn tls_scenarios(size: SuiteSize) -> Vec<ScenarioSpec> {
     ]
 }
 
-fn leader_kill_scenario(size: SuiteSize) -> ScenarioSpec {
-    let times = size.pick(1, 5, 20);
-    let run_round = move |context: &mut ScenarioContext<'_>| {
-        let mut gaps = Vec::new();
-        for _ in 0..times {
-            let leader = context.servers.wait_for_leader()?;
-            let survivors = context.servers.target_all_members().endpoints;
-            let dead = context
-                .servers
-                .target_member(leader)
-                .first_endpoint()?
-                .address;
-            let lives = |one: &ServerEndpoint| one.address != dead;
-            let survivors: Vec<_> = survivors.into_iter().filter(lives).collect();
-            let probe = failover::RecoveryProbe::open(&survivors)?;
-            context.servers.kill(leader)?;
-            gaps.push(probe.time_to_first_put()?.as_secs_f64() * 1e3);
-            context.servers.restart_and_time_first_read(leader)?;
-        }
-        Ok(with_distribution(RoundOutcome::default(), "gap", &gaps))
-    };
-    let description = format!("leader SIGKILL to the first acknowledged put, {times} times");
-    ScenarioSpec::new("leader-kill", &description, run_round)
-        .with_figure("gap", "median", "ms")
-        .with_figure("gap_max", "longest", "ms")
-        .single_round()
-}
-
-fn leader_sigterm_scenario(size: SuiteSize) -> ScenarioSpec {
-    let times = size.pick(1, 5, 20);
-    let run_round = move |context: &mut ScenarioContext<'_>| {
-        let (mut gaps, mut errors) = (Vec::new(), 0);
-        for _ in 0..times {
-            let leader = context.servers.wait_for_leader()?;
-            let own = context
-                .servers
-                .target_member(leader)
-                .first_endpoint()?
-                .clone();
-            let mut endpoints = context.servers.target_all_members().endpoints;
-            endpoints.retain(|one| one.address != own.address);
-            endpoints.insert(0, own);
-            let client = failover::FailoverClient::open(&endpoints)?;
-            let impact = client.measure_disruption(|| context.servers.send_sigterm(leader))?;
-            gaps.push(impact.longest_gap.as_secs_f64() * 1e3);
-            errors += impact.errors;
-            context.servers.stop_gracefully(leader)?;
-            context.servers.restart_and_time_first_read(leader)?;
-        }
-        let outcome = with_distribution(RoundOutcome::default(), "gap", &gaps);
-        Ok(outcome.with_figure("errors", errors as f64))
-    };
-    let description = format!("leader SIGTERM with a put every 2 ms, {times} times");
-    ScenarioSpec::new("leader-term", &description, run_round)
-        .with_figure("gap", "longest pause, median", "ms")
-        .with_figure("gap_max", "longest pause, maximum", "ms")
-        .with_figure("errors", "total client-visible errors", "")
-        .single_round()
-}
-
-/// Adds the median, maximum and individual values of a measurement to the round's outcome.
-fn with_distribution(mut outcome: RoundOutcome, name: &str, numbers: &[f64]) -> RoundOutcome {
-    let points = numbers.iter().enumerate();
-    outcome.series.push(TimeSeries {
-        name: name.to_owned(),
-        unit: "ms".to_owned(),
-        points: points
-            .map(|(index, number)| (index as f64, *number))
-            .collect(),
-    });
-    outcome
-        .with_figure(name, median(numbers.to_vec()).unwrap_or_default())
-        .with_figure(
-            &format!("{name}_max"),
-            numbers.iter().copied().fold(0.0, f64::max),
-        )
-}
-
 /// Adds a member to a cluster with `keys` keys under `rate` puts per second.
 fn member_join_group(name: &str, keys: u64, rate: f64) -> ScenarioGroup {
     let keys = KeySpace::with_short_keys(keys, 4096);
@@ -211,7 +127,7 @@ fn member_join_group(name: &str, keys: u64, rate: f64) -> ScenarioGroup {
         let quiet = ensure_no_failed_calls(measure::measure_load(&puts, &leader, times)?)?;
         let servers = &mut *context.servers;
         let (run, took) = measure::measure_load_during(&puts, &leader, times, move |_| {
-            let (index, took) = servers.add_member_and_time_catch_up()?;
+            let (index, took) = servers.add_member_and_time_catch_up(false)?;
             let memory = MemoryUsage::for_processes(&servers.target_member(index).pids)?;
             Ok((took, memory))
         })?;

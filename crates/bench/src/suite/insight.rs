@@ -1,21 +1,16 @@
-//! What `top` and the audit log add to the `put` scenario, and `du` against downloading all keys.
+//! What `top` and the audit log add to the `put` scenario.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use kvorum_proto::etcdserverpb::RangeRequest;
 use kvorum_proto::kvorumpb::top_request::Grouping;
-use kvorum_proto::kvorumpb::{TopRequest, TopResponse, UsageRequest, UsageResponse};
-use prost::Message as _;
+use kvorum_proto::kvorumpb::{TopRequest, TopResponse};
 
 use super::{
     ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec, SuiteSize,
     scale_load_to_suite_size,
 };
-use crate::api::{self, LONG_CALL_TIMEOUT, call_unary};
-use crate::endpoint::ServerEndpoint;
-use crate::http2::GrpcConnection;
-use crate::keys::{self, KeySpace};
+use crate::api::{LONG_CALL_TIMEOUT, call_unary};
 use crate::load::{LoadConfig, LoadKind};
 use crate::measure::RunResult;
 use crate::results::RoundOutcome;
@@ -35,48 +30,26 @@ pub(super) fn scenario_groups(size: SuiteSize) -> Vec<ScenarioGroup> {
         })
         .with_figure("cost", "CPU per put, relative to plain puts", "×")
     };
-    let keys = KeySpace::with_short_keys(size.pick(200, 1_000_000, 1_000_000), 256);
-    let timed = |name, description, read: fn(&ServerEndpoint, KeySpace) -> Result<()>| {
-        let run = move |context: &mut ScenarioContext<'_>| {
-            let (target, started) = (context.servers.target_all_members(), Instant::now());
-            read(target.first_endpoint()?, keys)?;
-            Ok(RoundOutcome::default().with_figure("time", started.elapsed().as_secs_f64() * 1e3))
-        };
-        ScenarioSpec::new(name, description, run).with_figure("time", description, "ms")
-    };
-    vec![
-        ScenarioGroup {
-            fixture: ScenarioClusterSpec::empty_each_round(1),
-            scenarios: vec![
-                with_puts(
-                    "insight-top-client",
-                    "put during top by client, 100 × 10",
-                    |it, load| during_top(it, load, Grouping::Client),
-                ),
-                with_puts(
-                    "insight-top-key",
-                    "put during top by key, 100 × 10",
-                    |it, load| during_top(it, load, Grouping::Key),
-                ),
-                with_puts(
-                    "insight-audit",
-                    "put with an audit log, 100 × 10",
-                    with_audit_log,
-                ),
-            ],
-        },
-        ScenarioGroup {
-            fixture: ScenarioClusterSpec::preloaded(1, keys),
-            scenarios: vec![
-                timed("insight-du", "du of a million keys", du),
-                timed(
-                    "insight-download",
-                    "download of a million keys in one range",
-                    download,
-                ),
-            ],
-        },
-    ]
+    vec![ScenarioGroup {
+        fixture: ScenarioClusterSpec::empty_each_round(1),
+        scenarios: vec![
+            with_puts(
+                "insight-top-client",
+                "put during top by client, 100 × 10",
+                |it, load| during_top(it, load, Grouping::Client),
+            ),
+            with_puts(
+                "insight-top-key",
+                "put during top by key, 100 × 10",
+                |it, load| during_top(it, load, Grouping::Key),
+            ),
+            with_puts(
+                "insight-audit",
+                "put with an audit log, 100 × 10",
+                with_audit_log,
+            ),
+        ],
+    }]
 }
 
 /// Each run starts on an empty member, right after the other, because the machine's speed drifts by more than the cost.
@@ -144,59 +117,4 @@ fn with_audit_log(context: &mut ScenarioContext<'_>, load: &LoadConfig) -> Resul
         "the audit log lost lines"
     );
     Ok(run)
-}
-
-/// Each key is a row of its own, which is the slowest case.
-fn du(endpoint: &ServerEndpoint, keys: KeySpace) -> Result<()> {
-    let (mut request, mut counted) = (
-        UsageRequest {
-            prefix: keys::PREFIX.into(),
-            limit: 20,
-            ..UsageRequest::default()
-        },
-        0,
-    );
-    loop {
-        let step: UsageResponse = call_unary(
-            endpoint,
-            "/kvorumpb.Insight/Usage",
-            &request,
-            LONG_CALL_TIMEOUT,
-        )?;
-        counted += step.total.unwrap_or_default().keys;
-        if step.cursor.is_empty() {
-            ensure!(
-                counted == keys.count,
-                "du counted {counted} of {} keys",
-                keys.count
-            );
-            return Ok(());
-        }
-        request.cursor = step.cursor;
-    }
-}
-
-/// The response is not decoded, so this is a lower bound for any tool.
-fn download(endpoint: &ServerEndpoint, keys: KeySpace) -> Result<()> {
-    let request = RangeRequest {
-        key: keys::PREFIX.into(),
-        range_end: keys::range_end().into(),
-        ..RangeRequest::default()
-    };
-    let mut bytes = 0;
-    GrpcConnection::call_unary_in_chunks(
-        endpoint,
-        api::RANGE,
-        &request.encode_to_vec(),
-        LONG_CALL_TIMEOUT,
-        |chunk| {
-            bytes += chunk.len();
-            Ok(())
-        },
-    )?;
-    ensure!(
-        bytes > keys.count as usize * keys.value_bytes,
-        "the range has only {bytes} bytes"
-    );
-    Ok(())
 }

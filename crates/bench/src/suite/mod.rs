@@ -10,6 +10,7 @@ mod clientv3;
 mod cluster;
 mod control_plane;
 mod failover;
+mod features;
 mod gateway;
 mod insight;
 mod kubernetes;
@@ -23,11 +24,11 @@ mod silence;
 mod single_member;
 mod stopwatch;
 mod store;
-mod v2;
 mod waits;
 mod watch_cache;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -51,7 +52,7 @@ pub(crate) enum Suite {
     Lone,
     /// One member with a large store: lists, memory, restart, snapshots, compaction, churn
     Store,
-    /// Three members: puts, reads, fail-over, a new member, an idle Kubernetes control plane
+    /// Three members: puts, reads, a new member, an idle Kubernetes control plane
     Cluster,
     /// Three members, Kvorum only: a replacement, a repair from a peer and a recovery from a lost quorum
     Repair,
@@ -59,9 +60,7 @@ pub(crate) enum Suite {
     Matrix,
     /// One member: puts, ranges and lists through the JSON gateway
     Gateway,
-    /// One member: writes and listings of the v2 API; compare with etcd 3.4
-    V2,
-    /// One member: `du`, and puts with `top` or an audit log; only `insight-download` runs on etcd
+    /// One member, Kvorum only: puts with `top` or an audit log
     Insight,
     /// Three members with limited memory: heavy clients and a hung disk; CPU for many users and lock waiters
     Overload,
@@ -75,6 +74,8 @@ pub(crate) enum Suite {
     Waits,
     /// `etcdctl` on Kubernetes' objects, beside Go's libraries: speed, memory, and the burden on the server
     Objects,
+    /// Fail-over, a stalling disk, three sites, and the time of every feature through every interface
+    Features,
 }
 
 /// Scales the duration and data volume of scenarios.
@@ -118,13 +119,15 @@ pub(crate) struct ScenarioGroup {
 }
 
 /// The servers and data a scenario starts with.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ScenarioClusterSpec {
     pub(crate) members: usize,
     /// Whether each round gets new servers, instead of reusing them for the whole group.
     pub(crate) is_fresh: bool,
     /// Keys to preload.
     pub(crate) keys: Option<KeySpace>,
+    /// Writes data that is more than a range of keys.
+    pub(crate) prepare: Option<PrepareFn>,
     /// Extra server flags.
     pub(crate) flags: Vec<String>,
     /// Memory limit of each member, including its page cache.
@@ -148,8 +151,12 @@ pub(crate) struct ScenarioSpec {
     pub(crate) figures: Vec<ScenarioMetricInfo>,
     /// Whether the scenario runs only one round because it takes too long to repeat.
     pub(crate) is_single_round: bool,
+    /// Whether one round is enough unless `--rounds` asks for more, because it repeats its measurement itself.
+    pub(crate) has_one_round_by_default: bool,
     pub(crate) run_round: RunRoundFn,
 }
+
+type PrepareFn = Arc<dyn Fn(&mut LocalCluster) -> Result<()> + Send + Sync>;
 
 type RunRoundFn = Box<dyn Fn(&mut ScenarioContext<'_>) -> Result<RoundOutcome> + Sync>;
 
@@ -206,6 +213,7 @@ impl ScenarioSpec {
             written_before: String::new(),
             figures: Vec::new(),
             is_single_round: false,
+            has_one_round_by_default: false,
             run_round: Box::new(run_round),
         }
     }
@@ -263,6 +271,11 @@ impl ScenarioSpec {
 
     fn single_round(mut self) -> Self {
         self.is_single_round = true;
+        self
+    }
+
+    fn one_round_by_default(mut self) -> Self {
+        self.has_one_round_by_default = true;
         self
     }
 
@@ -338,12 +351,12 @@ pub(crate) fn scenario_groups(suite: Suite, size: SuiteSize) -> Vec<ScenarioGrou
         Suite::Kubernetes => kubernetes::scenario_groups(size),
         Suite::Waits => waits::scenario_groups(),
         Suite::Objects => objects::scenario_groups(size),
-        Suite::V2 => v2::scenario_groups(size),
+        Suite::Features => features::scenario_groups(size),
         Suite::Gateway => gateway::scenario_groups(size),
     }
 }
 
-/// Selects scenarios from all suites by name or prefix (`matrix-2048-*`).
+/// Selects scenarios from all suites by name. One `*` stands for any text, as in `matrix-2048-*` or `grpc-*-large`.
 pub(crate) fn select_scenarios(names: &[String], size: SuiteSize) -> Result<Vec<ScenarioGroup>> {
     let mut all: Vec<ScenarioGroup> = Suite::value_variants()
         .iter()
@@ -353,8 +366,10 @@ pub(crate) fn select_scenarios(names: &[String], size: SuiteSize) -> Result<Vec<
         .iter()
         .flat_map(|group| group.scenarios.iter().map(|spec| spec.name.clone()))
         .collect();
-    let is_match = |name: &String, known: &String| match name.strip_suffix('*') {
-        Some(start) => known.starts_with(start),
+    let is_match = |name: &String, known: &String| match name.split_once('*') {
+        Some((start, end)) => known
+            .strip_prefix(start)
+            .is_some_and(|rest| rest.ends_with(end)),
         None => name == known,
     };
     let is_unknown = |name: &&String| !known.iter().any(|known| is_match(name, known));
@@ -412,6 +427,7 @@ mod tests {
         assert_eq!(count(&["range", "put"]), 2);
         assert_eq!(count(&["matrix-*"]), 48, "every cell");
         assert_eq!(count(&["matrix-2048-*", "range"]), 13);
+        assert_eq!(count(&["join-*-large"]), 4);
         let unknown = select_scenarios(&["pot".to_owned()], SuiteSize::Quick).map(|_| ());
         assert!(
             unknown

@@ -295,7 +295,7 @@ fn smoke_test_with_flags(
     assert_eq!(outcome.stdout, page);
     let raw = fs::read_to_string(folder.join("smoke.json")).expect("raw results");
     let raw: Value = serde_json::from_str(&raw).expect("raw results are JSON");
-    for name in scenarios.split(',') {
+    for name in scenarios.split(',').filter(|name| !name.contains('*')) {
         let turns = raw["turns"].as_array().expect("turns");
         assert!(turns.iter().any(|turn| turn["scenario"] == name), "{name}");
         assert!(page.contains(&format!("| `{name}` |")), "{name} in {page}");
@@ -311,6 +311,26 @@ fn smoke_test_with_flags(
 
 mod full_tier {
     use kvorum_e2e::peers::{ServerUnderTest, third_party_file};
+
+    #[test]
+    fn bench_compare_times_every_feature_and_condition() {
+        if third_party_file("client-go", "slowdisk").is_none() {
+            return;
+        }
+        let groups = "stall-*,sites-*,grpc-*,gateway-*,pages-*,v2-*,proxy-*,client-*,etcdctl-*,etcdutl-*,server-*,k8s-*,join-*";
+        let Some(raw) = super::smoke_test_features(groups) else {
+            return;
+        };
+        for turn in raw["turns"].as_array().expect("turns") {
+            // No put can do with less than one round trip to another member.
+            if turn["scenario"] == "sites-put-leader" {
+                assert!(
+                    turn["outcome"]["figures"]["mean"].as_f64() > Some(0.5),
+                    "{turn}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn bench_compare_reads_objects_beside_go() {
@@ -462,13 +482,34 @@ fn bench_compare_command_runs_json_gateway_scenarios() {
     );
 }
 
+/// The rows of one store, through each interface. The full tier runs all rows.
 #[test]
-fn bench_compare_command_runs_v2_scenarios() {
-    smoke_test_scenarios(
+fn bench_compare_times_features_beside_etcd_or_a_floor() {
+    let rows = "grpc-hashkv-small,gateway-list-small,client-diff-small,etcdctl-get-fields-small,etcdctl-export-small,\
+        etcdutl-snapshot-status-small,proxy-grpc-list-small,v2-list-small";
+    if let Some(raw) = smoke_test_features(rows) {
+        assert_eq!(raw["scenarios"].as_array().map(Vec::len), Some(8));
+    }
+}
+
+/// Checks that each row has its time, and something to compare it with.
+fn smoke_test_features(scenarios: &str) -> Option<Value> {
+    let etcd = ServerUnderTest::Official371.etcd_binary()?;
+    let v2_etcd = ServerUnderTest::Official3423.etcd_binary()?;
+    let flags = [
+        format!("--etcd={}", etcd.display()),
+        format!("--v2-etcd={}", v2_etcd.display()),
+    ];
+    let official = Some(ServerUnderTest::Official371);
+    let (raw, page) = smoke_test_with_flags(
         ServerUnderTest::Kvorum,
-        Some(ServerUnderTest::Official3423),
-        "v2-put,v2-list",
-    );
+        official,
+        scenarios,
+        &[&flags[0], &flags[1]],
+    )?;
+    assert!(page.contains("These five rows are the worst"), "{page}");
+    assert!(!page.contains("nothing to compare with"), "{page}");
+    Some(raw)
 }
 
 #[test]
@@ -492,7 +533,7 @@ fn bench_compare_command_runs_tls_cluster_lease_and_watch_cache_scenarios() {
 
 #[test]
 fn bench_compare_command_runs_scenarios_of_our_own_features() {
-    let scenarios = "insight-top-client,insight-top-key,insight-audit,insight-du,insight-download,repair-recover,scale-tenth,scale-half,scale-full,compaction-cost";
+    let scenarios = "insight-top-client,insight-top-key,insight-audit,repair-recover,scale-tenth,scale-half,scale-full,compaction-cost";
     smoke_test_scenarios(ServerUnderTest::Kvorum, None, scenarios);
 }
 

@@ -141,7 +141,7 @@ impl Load {
         };
         match self {
             Self::LargePuts { .. } | Self::IdleTls | Self::HungDisk => {}
-            Self::V2Lists { .. } => json_load::preload_v2_nodes(keys, target)?,
+            Self::V2Lists { .. } => json_load::preload_v2_nodes(keys, target.first_endpoint()?)?,
             // Servers send history in batches of revisions, so each key needs its own.
             Self::Watches | Self::UnreadWatches => load::preload_keys(keys, keys.count, target)?,
             _ => preload_in_txns(keys, lease, target)?,

@@ -21,6 +21,7 @@ use anyhow::Result;
 use super::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec};
 use crate::api;
 use crate::results::RoundOutcome;
+use crate::servers::ProxyKind;
 use crate::target::TargetServers;
 use bystander::{Bystander, Probe, StopSignals};
 use loads::{LOADS, Load, PreparedLoad};
@@ -92,7 +93,7 @@ fn run_load(load: Load, context: &mut ScenarioContext<'_>) -> Result<RoundOutcom
     }
     let leader = servers.wait_for_leader()?;
     let target = match load {
-        Load::ProxyLists => servers.start_grpc_proxy(leader)?,
+        Load::ProxyLists => servers.start_proxy(ProxyKind::Grpc, leader)?,
         Load::LargePuts { .. } | Load::HungDisk => {
             let mut followers = members.clone();
             followers.endpoints.remove(leader);

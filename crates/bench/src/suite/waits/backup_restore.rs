@@ -25,7 +25,7 @@ const PUTS_PER_SECOND: f64 = 2000.0;
 /// The time that the writes between two compactions take at that rate.
 const COMPACTION_INTERVAL: Duration = Duration::from_millis(1500);
 
-pub(super) fn back_up_and_restore(
+pub(in crate::suite) fn back_up_and_restore(
     context: &ScenarioContext<'_>,
     contents: Contents,
     share: f64,
@@ -96,7 +96,7 @@ fn read_key_count_and_heartbeats(endpoint: &ServerEndpoint) -> Result<(u64, Vec<
     ))
 }
 
-fn list_files(folder: &Path) -> Result<Vec<PathBuf>> {
+pub(in crate::suite) fn list_files(folder: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();

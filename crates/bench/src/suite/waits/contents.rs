@@ -17,14 +17,14 @@ pub(super) const HEARTBEATS: KeySpace = KeySpace {
 const CHECKPOINT_ENTRIES: u64 = 10_000;
 
 #[derive(Clone, Copy)]
-pub(super) enum Contents {
+pub(in crate::suite) enum Contents {
     LargeValues,
     SmallKeys,
 }
 
 impl Contents {
     /// Starts a member with this share of the full number of keys, and waits until it is idle.
-    pub(super) fn start_member(
+    pub(in crate::suite) fn start_member(
         self,
         setup: LocalClusterConfig,
         share: f64,
@@ -53,14 +53,14 @@ impl Contents {
 
 /// Shows that a step has kept the whole store.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Fingerprint {
+pub(in crate::suite) struct Fingerprint {
     pub(super) keys: u64,
     revision: i64,
     hash: u32,
 }
 
 impl Fingerprint {
-    pub(super) fn read(servers: &LocalCluster, index: usize) -> Result<Self> {
+    pub(in crate::suite) fn read(servers: &LocalCluster, index: usize) -> Result<Self> {
         let target = servers.target_member(index);
         let (keys, revision) = api::key_count_and_revision(target.first_endpoint()?)?;
         let hash = api::hash_kv(target.first_endpoint()?)?;
@@ -71,7 +71,12 @@ impl Fingerprint {
         })
     }
 
-    pub(super) fn verify(&self, step: &str, servers: &LocalCluster, index: usize) -> Result<()> {
+    pub(in crate::suite) fn verify(
+        &self,
+        step: &str,
+        servers: &LocalCluster,
+        index: usize,
+    ) -> Result<()> {
         let found = Self::read(servers, index)?;
         ensure!(
             found == *self,

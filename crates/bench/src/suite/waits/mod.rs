@@ -18,7 +18,9 @@ use super::{ScenarioClusterSpec, ScenarioContext, ScenarioGroup, ScenarioSpec};
 use crate::load;
 use crate::results::RoundOutcome;
 use crate::servers::{self, LocalClusterConfig};
-use contents::{Contents, Fingerprint, HEARTBEATS};
+pub(super) use backup_restore::{back_up_and_restore, list_files};
+use contents::HEARTBEATS;
+pub(super) use contents::{Contents, Fingerprint};
 
 #[derive(Clone, Copy)]
 struct Procedure {
@@ -62,7 +64,7 @@ const PROCEDURES: [Procedure; 3] = [
         steps: &[("restore", "restore of a base and its log")],
         runs_on_etcd: false,
         is_single_round: true,
-        run: backup_restore::back_up_and_restore,
+        run: back_up_and_restore,
     },
 ];
 
@@ -85,14 +87,21 @@ pub(super) fn scenario_groups() -> Vec<ScenarioGroup> {
             scenarios.push(spec.with_preload_description(description));
         }
     }
-    let fixture = ScenarioClusterSpec::empty_each_round(1)
+    vec![ScenarioGroup {
+        fixture: fixture(),
+        scenarios,
+    }]
+}
+
+/// The procedures start their own members, with the settings of this one.
+pub(super) fn fixture() -> ScenarioClusterSpec {
+    ScenarioClusterSpec::empty_each_round(1)
         .with_large_quota()
         // Progress is logged at this level.
         .with_flag("--log-level=info")
         // The default pauses would only lengthen the preparation. Zero means the default.
         .with_flag("--compaction-sleep-interval=1ns")
-        .with_flag(&format!("--max-txn-ops={}", pods::TXN_OPERATIONS));
-    vec![ScenarioGroup { fixture, scenarios }]
+        .with_flag(&format!("--max-txn-ops={}", pods::TXN_OPERATIONS))
 }
 
 fn run_round(
@@ -164,7 +173,7 @@ fn save_restore_and_join(
     Ok(stopwatch)
 }
 
-fn switch_from_etcd_and_back(
+pub(super) fn switch_from_etcd_and_back(
     context: &ScenarioContext<'_>,
     contents: Contents,
     share: f64,
