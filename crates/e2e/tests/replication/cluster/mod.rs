@@ -23,6 +23,7 @@ mod removal;
 mod rescue;
 mod saved_changes;
 mod shared_state;
+mod snapshot_compression;
 mod snapshots;
 mod stalled_disks;
 mod warnings;
