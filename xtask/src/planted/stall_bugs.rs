@@ -55,7 +55,7 @@ pub(super) const BUGS: &[Bug] = &[
     Bug {
         name: "any follower confirms a leader",
         file: "member/src/consensus/driver/peer_reads.rs",
-        drill: Some("links"),
+        drill: Some("liveness"),
         change: (
             "self.is_quorum([self.config.member.0, follower.member.0])",
             "(BUG || self.is_quorum([self.config.member.0, follower.member.0]))",
@@ -64,7 +64,7 @@ pub(super) const BUGS: &[Bug] = &[
     Bug {
         name: "a forwarded keep-alive passes its lease's revoke",
         file: "member/src/core/steps.rs",
-        drill: Some("replicas"),
+        drill: Some("liveness"),
         change: ("!revoked.contains(&id)", "BUG || !revoked.contains(&id)"),
     },
     Bug {

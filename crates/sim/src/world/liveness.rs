@@ -104,7 +104,7 @@ impl LivenessDrill<'_> {
         self.next_renewal = Some(self.world.now);
         while self.world.now < end {
             self.await_healthy_cluster()?;
-            match self.world.fault_rng.below(12) {
+            match self.world.fault_rng.below(14) {
                 0 => self.hang_one_disk(self.leader),
                 1 => self.hang_one_disk(self.follower(1)),
                 2 => self.hang_all_disks(),
@@ -116,6 +116,8 @@ impl LivenessDrill<'_> {
                 8 => self.saturate_leader(),
                 9 => self.hang_disks_of_followers(),
                 10 => self.stall_each_disk_briefly(),
+                11 => self.renew_lease_after_its_revoke(),
+                12 => self.renew_lease_at_deposed_leader(),
                 _ => self.isolate_follower(),
             }?;
             self.world.count_event("liveness faults survived");
@@ -151,10 +153,10 @@ impl LivenessDrill<'_> {
                 serializable: false,
                 limit: 1,
             };
-            // These calls come from the lease holder, which waits for one response at a time.
-            let renewal = self.next_renewal.take();
-            let is_served = self.put(member)? && self.call(member, read)?;
-            self.next_renewal = renewal;
+            let world = &mut *self.world;
+            let put = world.clients[self.holder].probe_put_request(&mut world.traffic_rng);
+            let is_served = self.call_between_renewals(member, put)?
+                && self.call_between_renewals(member, read)?;
             self.require(
                 "a short stall of one disk must not hold up requests",
                 is_served && self.world.now < end,
@@ -366,6 +368,18 @@ impl LivenessDrill<'_> {
         self.send(self.writer, member, put);
     }
 
+    /// The lease holder makes the call, and waits for one response at a time.
+    pub(super) fn call_between_renewals(
+        &mut self,
+        member: NodeIndex,
+        request: ClientRequest,
+    ) -> Result<bool, Violation> {
+        let renewal = self.next_renewal.take();
+        let has_succeeded = self.call(member, request);
+        self.next_renewal = renewal;
+        has_succeeded
+    }
+
     /// Sends a request without waiting for the client's previous one.
     pub(super) fn send(
         &mut self,
@@ -398,7 +412,7 @@ impl LivenessDrill<'_> {
         self.world.isolate_member(member, length);
     }
 
-    fn follower(&self, offset: usize) -> NodeIndex {
+    pub(super) fn follower(&self, offset: usize) -> NodeIndex {
         (self.leader + offset) % self.world.nodes.len()
     }
 

@@ -20,6 +20,7 @@ mod drill;
 mod explanations;
 mod fault_injection;
 mod faults;
+mod forwarded_renewals;
 mod guards;
 mod hashes;
 mod inputs;
