@@ -183,8 +183,11 @@ impl Overview {
     #[must_use]
     pub fn may_have_quorum(&self) -> bool {
         let voters = self.members.iter().filter(|it| it.is_voter());
-        let following =
-            voters.filter(|it| matches!(it.health, Health::Ok | Health::CutOff | Health::Unseen));
+        let only_stores = |it: Condition| it.aside().is_some() && it.acknowledges_entries();
+        let following = voters.filter(|it| {
+            matches!(it.health, Health::Ok | Health::CutOff | Health::Unseen)
+                || it.health == Health::Stalled && it.condition.is_some_and(only_stores)
+        });
         following.count() >= self.quorum && !self.cluster.is_held_for_memory()
     }
 

@@ -412,7 +412,10 @@ impl Core {
                 consensus::ConsensusInput::PeerRecord(peer, record)
             }
             CoreInput::History(history) => consensus::ConsensusInput::History(history),
-            CoreInput::Shortage(resource, it) => consensus::ConsensusInput::Shortage(resource, it),
+            CoreInput::Shortage(resource, it) => {
+                self.consensus.set_zeroed_wal_bytes(self.log.zeroed_bytes());
+                consensus::ConsensusInput::Shortage(resource, it)
+            }
             CoreInput::NoRoomForSnapshot(it) => consensus::ConsensusInput::NoRoomForSnapshot(it),
             CoreInput::PeerShortage(peer, it) => consensus::ConsensusInput::PeerShortage(peer, it),
             CoreInput::PeerDisconnected(peer) => consensus::ConsensusInput::PeerDisconnected(peer),

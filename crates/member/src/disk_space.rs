@@ -154,17 +154,16 @@ impl SpaceRequirements {
     #[must_use]
     pub fn shortage(self, free: FreeBytesAndInodes) -> Shortage {
         let has_inodes = free.files >= self.free.files / KEPT_DIVISOR;
-        let (free_bytes, kept_bytes) = (
-            u64::from(has_inodes) * free.bytes,
-            self.free.bytes / KEPT_DIVISOR,
-        );
+        let (free_bytes, kept_bytes) = (free.bytes, self.free.bytes / KEPT_DIVISOR);
         let spare_bytes = free_bytes.saturating_sub(kept_bytes);
         // This is the largest snapshot that `check_space_for_snapshot` lets pass.
         let half = (free_bytes / 2).min(free_bytes.saturating_sub(kept_bytes / LAST_KEPT_DIVISOR));
         Shortage {
             is_acute: true,
-            spare_bytes,
+            // The end of its WAL file would stop a member without inodes. That risk is worth taking only in an outage.
+            spare_bytes: u64::from(has_inodes) * spare_bytes,
             last_resort_bytes: spare_bytes.max(half),
+            takes_snapshots: has_inodes,
         }
     }
 
@@ -483,6 +482,19 @@ mod tests {
             space.on_free_space_measured(free_mebibytes(200), light);
             assert_eq!(space.is_low(), is_low, "{free} MiB, {then:?}");
         }
+    }
+
+    #[test]
+    fn last_resort_without_inodes_is_for_the_log_alone() {
+        let shortage = NEEDS.shortage(FreeBytesAndInodes {
+            files: 0,
+            ..free_mebibytes(200)
+        });
+        assert_eq!(
+            (shortage.spare_bytes, shortage.last_resort_bytes),
+            (0, 152 * MIB)
+        );
+        assert!(!shortage.takes_snapshots);
     }
 
     #[test]

@@ -20,7 +20,9 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         cluster.quorum(),
     );
     // One that can stand in does so within seconds.
-    let aside = cluster.voters().filter(|it| it.stepped_aside().is_some());
+    let aside = cluster
+        .voters()
+        .filter(|it| !it.condition().acknowledges_entries());
     let working = reached.saturating_sub(aside.count());
     if reached >= needed && working < needed {
         let summary = text!(
@@ -323,10 +325,17 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             );
         }
         let (english, chinese) = (remedy.english, remedy.chinese);
-        remedy = text!(
-            "It runs and answers this tool, so the fault is on the way to its peer port. {english}",
-            "该成员正在运行并响应本工具，因此故障位于通往其对等端口的路径上。{chinese}"
-        );
+        // etcd falls silent towards its peers while a write to its WAL hangs, and reports nothing of it.
+        remedy = match member.upkeep() {
+            None if cluster.may_have_official_member() => text!(
+                "It runs and answers this tool. If it runs etcd, check first whether its disk hangs. Otherwise the fault is on the way to its peer port. {english}",
+                "该成员正在运行并响应本工具。如果它运行的是 etcd，请先检查其磁盘是否无响应；否则故障位于通往其对等端口的路径上。{chinese}"
+            ),
+            _ => text!(
+                "It runs and answers this tool, so the fault is on the way to its peer port. {english}",
+                "该成员正在运行并响应本工具，因此故障位于通往其对等端口的路径上。{chinese}"
+            ),
+        };
     }
     if failure.age >= 1.0 {
         let (age, english, chinese) = (Seconds(failure.age.into()), remedy.english, remedy.chinese);

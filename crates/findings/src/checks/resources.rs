@@ -49,8 +49,14 @@ pub(super) fn no_space(cluster: &ClusterFacts) -> Option<Finding> {
             return Some(Finding::new(Fail, summary, remedy).with_command(compaction));
         }
         let remedy = text!(
-            "Free space on the disk of {member}, or enlarge its volume. The alarm clears itself once a quorum has space.",
-            "请释放 {member} 的磁盘空间或扩容其存储卷。法定人数的成员都有空间后，告警会自动解除。"
+            "Free space or inodes on the disk of {member}, or enlarge its volume. The alarm clears itself once a quorum has space.",
+            "请释放 {member} 的磁盘空间或 inode，或扩容其存储卷。法定人数的成员都有空间后，告警会自动解除。"
+        );
+        return Some(Finding::new(Fail, summary, remedy));
+    } else if let Some(member) = cluster.voters().find(|it| is_disk_full(it)) {
+        let remedy = text!(
+            "The disk of {member} is still full. Free space or inodes there, and start any member that is down.",
+            "{member} 的磁盘仍然已满。请释放其空间或 inode，并启动已停止的成员。"
         );
         return Some(Finding::new(Fail, summary, remedy));
     } else {

@@ -72,7 +72,7 @@ pub enum Data {
     Diverged,
 }
 
-/// Whether a member's disks respond. Each state after `Stalled` includes the one before it.
+/// Whether a member's disks respond. The states are ordered from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Disk {
@@ -83,7 +83,9 @@ pub enum Disk {
     Stalled,
     /// Committed entries wait for that write, or apply has stalled, so the member is not ready for linearizable reads.
     Behind,
-    /// The other members work, so this one has stepped aside.
+    /// It applies nothing while the other members work, so it has stepped aside. Its WAL still serves the quorum.
+    OnlyStoring,
+    /// Its WAL hangs while the other members work, so it has stepped aside.
     Bypassed,
 }
 
@@ -208,7 +210,7 @@ impl Condition {
     /// Why the member has stepped aside, if it has. It then refuses proposals and linearizable reads.
     pub fn aside(self) -> Option<Trouble> {
         match self {
-            _ if self.disk == Disk::Bypassed => Some(Trouble::HungDisk),
+            _ if self.disk >= Disk::OnlyStoring => Some(Trouble::HungDisk),
             _ if self.space >= Supply::Aside => Some(Trouble::FullDisk),
             _ => (self.memory >= Supply::Aside).then_some(Trouble::FullMemory),
         }
@@ -216,7 +218,12 @@ impl Condition {
 
     /// Whether the member applies no more entries, so that the requests that wait will get no answer.
     pub fn has_left_log(self) -> bool {
-        self.disk == Disk::Bypassed || self.space.max(self.memory) == Supply::LeftLog
+        self.disk >= Disk::OnlyStoring || self.space.max(self.memory) == Supply::LeftLog
+    }
+
+    /// Whether the member helps to commit entries, which it may do although it has stepped aside.
+    pub fn acknowledges_entries(self) -> bool {
+        self.disk != Disk::Bypassed && self.space.max(self.memory) < Supply::Aside
     }
 
     /// Whether the member ends the watches of its clients, because they would fall behind unnoticed.

@@ -13,6 +13,7 @@ use super::*;
 /// | `h` | holds writes for this resource, unless the member is aside |
 /// | `w` | ends watches |
 /// | `v`, `V` | diverts clients unless the quorum is lost; even then |
+/// | `s` | acknowledges no entries |
 /// | `u` | is unhealthy; `h` is too |
 /// | `n` | does not ask for the leadership |
 type Rows<T, const N: usize> = [(T, &'static str); N];
@@ -31,19 +32,20 @@ const DATA: Rows<Data, 3> = [
     (Data::FailedTrial, ""),
     (Data::Diverged, DIVERGED),
 ];
-const DISKS: Rows<Disk, 4> = [
+const DISKS: Rows<Disk, 5> = [
     (Disk::Working, ""),
     (Disk::Stalled, "un"),
     (Disk::Behind, "un"),
-    (Disk::Bypassed, "alwvun"),
+    (Disk::OnlyStoring, "alwvun"),
+    (Disk::Bypassed, "alswvun"),
 ];
 const SPACE: Rows<Supply, 6> = [
     (Supply::Enough, ""),
     (Supply::PeerNeeded, "hu"),
     (Supply::Full, "u"),
     (Supply::FullButNeeded, "hu"),
-    (Supply::Aside, "awvun"),
-    (Supply::LeftLog, "alwvun"),
+    (Supply::Aside, "aswvun"),
+    (Supply::LeftLog, "alswvun"),
 ];
 /// Memory is full for a moment after any burst, and writes then wait instead of failing.
 const MEMORY: Rows<Supply, 6> = [
@@ -107,6 +109,7 @@ fn every_condition_has_the_effects_of_its_aspects() {
             ("diagnosis", refuses(Subject::Diagnosis), has('g')),
             ("aside", it.aside().is_some(), has('a')),
             ("left log", it.has_left_log(), has('l')),
+            ("acknowledges", !it.acknowledges_entries(), has('s')),
             ("watches", it.ends_watches(), has('w')),
             ("diverts", it.diverts_clients(), diverts),
             ("health", it.health().is_err(), has('u')),

@@ -114,7 +114,7 @@ impl DiskHealth {
     pub(super) fn condition(&self) -> Disk {
         let apply = match self.is_apply_stalled() {
             false => Disk::Working,
-            true if self.is_leader_sound && !self.are_commits_stalled() => Disk::Bypassed,
+            true if self.is_leader_sound && !self.are_commits_stalled() => Disk::OnlyStoring,
             true => Disk::Behind,
         };
         self.wal_condition().max(apply)

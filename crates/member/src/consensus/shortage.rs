@@ -13,8 +13,8 @@
 //! A member that fails the trial is *needed*. It stays, and the cluster *holds* all writes that add data, so that the
 //! member's margin is left for deletes and compactions. It repeats the trial every few seconds.
 //!
-//! A member that is aside refuses clients, but follows the log for as long as its margin lasts, so that it can return at
-//! once. Then it *leaves the log*: it still votes, but is otherwise as silent as a dead member, for which every leader is
+//! A member that is aside refuses clients, but follows the log for as long as its margin and the zeros in its WAL last,
+//! so that it can return at once. Then it *leaves the log*: it still votes, but is otherwise as silent as a dead member, for which every leader is
 //! prepared. It returns when it has room, or by a snapshot that fits. If the cluster then stops for lack of it, it also
 //! spends its *last resort*: on a snapshot if one fits, and otherwise on the log.
 //!
@@ -67,6 +67,8 @@ pub struct Shortage {
     pub spare_bytes: u64,
     /// The last resort: how much it can take if the cluster depends on it, or for a snapshot. It includes the margin.
     pub last_resort_bytes: u64,
+    /// Whether a snapshot may use the last resort. Unlike the log, it needs new files.
+    pub takes_snapshots: bool,
 }
 
 /// What a short member tells its peers.
@@ -176,6 +178,8 @@ pub(super) struct ShortageRule {
     /// of these appends, even if that did not fit.
     taken_bytes: u64,
     latest_append_bytes: u64,
+    /// What is left of the space that the WAL already had when the disk ran low. It is spent after the margin, and once.
+    prepared_bytes: u64,
     /// Whether the last resort has taken the place of the margin, until the others commit without this member again.
     is_last_resort: bool,
     refusals: Option<Refusals>,
@@ -223,6 +227,14 @@ impl ShortageRule {
         self.peers.insert(from, (notice, now));
     }
 
+    /// Takes the zeros ahead of the WAL's records. Call it before each measurement of the disk.
+    pub(super) fn set_prepared_bytes(&mut self, bytes: u64) {
+        // Later zeros would come out of the last free space.
+        if !self.own.contains_key(&Resource::Disk) {
+            self.prepared_bytes = bytes;
+        }
+    }
+
     /// A snapshot replaces whatever the member has taken from the log.
     pub(super) fn on_snapshot(&mut self) {
         (self.taken_bytes, self.refusals) = (0, None);
@@ -259,7 +271,11 @@ impl ShortageRule {
             return true;
         };
         if !self.has_left_log() && (is_committed || self.is_aside()) {
-            let cost = cost(resource);
+            let mut cost = cost(resource);
+            let exceeds_margin = self.taken_bytes + cost > self.margin(shortage);
+            if resource == Resource::Disk && exceeds_margin && cost <= self.prepared_bytes {
+                self.prepared_bytes -= std::mem::take(&mut cost);
+            }
             self.taken_bytes += cost;
             self.latest_append_bytes = cost;
             // Also without a trial: a committed backlog shows that the others have done without this member.
@@ -542,6 +558,7 @@ impl ShortageRule {
         // a store that has shrunk, because one of the same size would leave it just as full.
         match self.has_left_log() {
             false => 0,
+            true if !shortage.takes_snapshots => 0,
             true if is_outage || self.is_quorum_short() => capacity,
             true => capacity.min(own - own / SHRUNK_DIVISOR),
         }

@@ -72,6 +72,7 @@ impl Simulation {
                     is_acute: true,
                     spare_bytes,
                     last_resort_bytes: spare_bytes,
+                    takes_snapshots: true,
                 };
                 process.input(CoreInput::Shortage(resource, Some(shortage)));
             }

@@ -380,6 +380,12 @@ impl WriteAheadLog {
         self.group.buffered_bytes()
     }
 
+    /// The zeros ahead of the records. Writing over them takes neither disk space nor a file.
+    #[must_use]
+    pub fn zeroed_bytes(&self) -> u64 {
+        (self.filled - self.offset).saturating_sub(self.buffered_bytes() as u64)
+    }
+
     /// Whether less than a quarter of the current file is left.
     #[must_use]
     pub fn is_file_nearly_full(&self) -> bool {

@@ -266,6 +266,45 @@ fn member_with_a_low_disk_stands_in_for_one_that_stops() {
     assert!(disks[0].free_bytes() > 8 << 20);
 }
 
+/// Guards against a member that leaves the log at the first entry, although its WAL has zeros to write over.
+#[test]
+fn member_without_any_space_stands_in_after_light_writes() {
+    let Some((mut cluster, disks)) = start(&[Kvorum; 3], 1) else {
+        return;
+    };
+    cluster.move_leader_to(1);
+    cluster.poll_until("the member to step aside", || {
+        disks[0].fill();
+        cluster.log_lines(0).concat().contains(ASIDE).then_some(())
+    });
+    disks[0].fill();
+    for _ in 0..5 {
+        cluster.etcdctl_ok_on(1, &["put", "k", "v"]);
+    }
+    wait_for_delete_without_third_member(&mut cluster);
+}
+
+#[test]
+fn member_without_inodes_stands_in_after_heavy_writes() {
+    let Some((mut cluster, disks)) = start(&[Kvorum; 3], 1) else {
+        return;
+    };
+    cluster.move_leader_to(1);
+    disks[0].use_up_inodes(0);
+    put_megabytes(&cluster, 1, "k", 24).expect("two members have room");
+    wait_for_log(&cluster, 0, ASIDE);
+    put_megabytes(&cluster, 1, "k", 8).expect("two members have room");
+    wait_for_delete_without_third_member(&mut cluster);
+}
+
+fn wait_for_delete_without_third_member(cluster: &mut TestCluster) {
+    cluster.terminate(2);
+    cluster.poll_until("a delete", || {
+        let delete = cluster.etcdctl_on(1, &["del", "first", "--command-timeout=2s"]);
+        (delete.code == Some(0)).then_some(())
+    });
+}
+
 /// Guards against a reserve that takes the quota, and against a refused reserve that counts as a full disk.
 #[test]
 fn quota_that_the_free_space_does_not_show_counts_as_a_small_disk() {

@@ -322,6 +322,8 @@ fn leader_with_hung_data_disk_steps_aside() {
     let leader = cluster.wait_for_leader_among(&[1, 2]);
     cluster.kill(3 - leader);
     cluster.etcdctl_ok_on(leader, &["put", "k", "v"]);
+    let report = cluster.kvorum_etcdctl_on(leader, &["doctor"]).stdout;
+    assert!(!report.contains("[no-quorum]"), "{report}");
     drop(frozen);
     assert!(cluster.wait_for_log_line(0, "accepting gRPC clients", LOG_LIMIT));
     assert_eq!(cluster.etcdctl_ok_on(0, &["get", "k"]), "k\nv\n");

@@ -39,6 +39,11 @@ impl Consensus {
         }
     }
 
+    /// Tells the rule for shortages how much the WAL can take without more disk space.
+    pub fn set_zeroed_wal_bytes(&mut self, bytes: u64) {
+        self.shortage.set_prepared_bytes(bytes);
+    }
+
     pub(super) fn check_disk(&mut self) {
         let mut status = self.status();
         // The reported role is that of the last poll.

@@ -10,6 +10,7 @@ fn shortage(spare_bytes: u64, last_resort_bytes: u64) -> Shortage {
         is_acute: true,
         spare_bytes,
         last_resort_bytes,
+        takes_snapshots: true,
     }
 }
 

@@ -43,13 +43,15 @@ impl CoreThread {
     /// shown to its clients, because tools read it, and an operator may recover from it.
     fn write_remaining_entries(&mut self, commands: &Receiver<CoreCommand>) {
         self.submit_wal_jobs();
+        let mut is_reported = false;
         // A thread that has panicked reports no job.
         while self.core.has_unwritten_log() && !kvorum_threads::has_failed() {
             match commands.recv_timeout(self.settings.tick) {
                 Ok(CoreCommand::WalJobDone(job)) => self.on_wal_job_done(job),
                 Ok(CoreCommand::DiskFailed(error)) => return self.stop_with_fatal_error(error),
                 Ok(other) => other.reject_as_stopped(),
-                Err(_) => {}
+                Err(_) if std::mem::replace(&mut is_reported, true) => {}
+                Err(_) => tracing::info!("the shutdown waits for a write to the WAL"),
             }
             self.submit_wal_jobs();
         }
