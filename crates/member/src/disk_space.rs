@@ -160,7 +160,7 @@ impl SpaceRequirements {
         let half = (free_bytes / 2).min(free_bytes.saturating_sub(kept_bytes / LAST_KEPT_DIVISOR));
         Shortage {
             is_acute: true,
-            // The end of its WAL file would stop a member without inodes. That risk is worth taking only in an outage.
+            // At the end of its WAL file, a member without inodes could not even vote. Only an outage is worth that.
             spare_bytes: u64::from(has_inodes) * spare_bytes,
             last_resort_bytes: spare_bytes.max(half),
             takes_snapshots: has_inodes,

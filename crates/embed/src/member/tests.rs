@@ -54,8 +54,13 @@ impl SingleMemberFixture {
             peer_server: Cell::default(),
         };
         let running = bootstrap_and_start_member(&directory, &context, runtime.handle());
+        let running = running.expect("start member").0;
+        // A member that has yet to apply its own addition serves nothing, which is why the server opens its ports later.
+        let mut conditions = running.member.subscribe_to_condition();
+        let has_vote = runtime.block_on(conditions.wait_for(|it| !it.refuses_as_learner()));
+        drop(has_vote.expect("the member runs"));
         Self {
-            running: running.expect("start member").0,
+            running,
             runtime,
             _folder: folder,
         }

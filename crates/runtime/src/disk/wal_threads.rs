@@ -207,19 +207,25 @@ fn wait_for_space(
     mut run: impl FnMut() -> Result<(), WalError>,
 ) -> Result<(), WalError> {
     let is_write = matches!(job.work, WalDiskOp::Write { .. });
-    for _ in 0..SPACE_RETRIES {
-        match run() {
-            // A rotation may have failed in the sync of its directory, which cannot be repeated.
-            Err(WalError::DiskFull { operation, .. })
-                if is_write || !operation.starts_with("renaming") =>
-            {
-                metrics.disk_refusals.increment();
-                kvorum_threads::sleep(POLL_INTERVAL_MIN);
+    let mut retries = 0;
+    loop {
+        let result = run();
+        let may_wait = match &result {
+            Err(WalError::DiskFull { .. }) if is_write => retries < SPACE_RETRIES,
+            // A rotation may have failed in the sync of its directory, which cannot be repeated. Before that, it waits
+            // like a hung disk, because a member that stopped for lack of a file could not start again either.
+            Err(WalError::DiskFull { operation, .. }) => {
+                !operation.starts_with("renaming") && !kvorum_threads::is_stopping()
             }
-            done => return done,
+            _ => false,
+        };
+        if !may_wait {
+            return result;
         }
+        retries += 1;
+        metrics.disk_refusals.increment();
+        kvorum_threads::sleep(POLL_INTERVAL_MIN);
     }
-    run()
 }
 
 fn run_foreground_job(executor: &ForegroundJobRunner, job: &WalJob) -> Result<(), WalError> {

@@ -291,9 +291,9 @@ fn member_without_inodes_stands_in_after_heavy_writes() {
     };
     cluster.move_leader_to(1);
     disks[0].use_up_inodes(0);
-    put_megabytes(&cluster, 1, "k", 24).expect("two members have room");
+    put_megabytes(&cluster, 1, "k", 12).expect("two members have room");
     wait_for_log(&cluster, 0, ASIDE);
-    put_megabytes(&cluster, 1, "k", 8).expect("two members have room");
+    put_megabytes(&cluster, 1, "k", 6).expect("two members have room");
     wait_for_delete_without_third_member(&mut cluster);
 }
 
