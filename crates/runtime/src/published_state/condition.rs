@@ -102,12 +102,15 @@ impl PublishedState {
                 metrics.stepped_aside.with_labels(&[name]).set(value);
             }
         }
-        let cure = match condition.aside() {
+        // Each message stands whole in the source, so that a search for a line of the log finds it.
+        let refusal = match condition.aside() {
             None => return info!("serving client requests again"),
-            Some(Trouble::FullDisk) => "the disk has space again",
-            Some(Trouble::FullMemory) => "there is enough memory again",
-            Some(_) => "the disk works again",
+            Some(Trouble::FullDisk) => "refusing client requests until the disk has space again",
+            Some(Trouble::FullMemory) => {
+                "refusing client requests until there is enough memory again"
+            }
+            Some(_) => "refusing client requests until the disk works again",
         };
-        warn!("refusing client requests until {cure}; the other members are serving");
+        warn!("{refusal}; the other members are serving");
     }
 }
