@@ -342,7 +342,11 @@ mod tests {
     fn each_exception_has_cells_and_a_row_in_compat_md() {
         let page = include_str!("../../../../../../COMPAT.md");
         for Exception { cells, row, .. } in [EXCEPTIONS, MIXED_EXCEPTIONS].concat() {
-            assert!(!select(cells).is_empty());
+            let selected = match cells.contains('+') {
+                true => super::super::pairs::select(cells, 0),
+                false => select(cells),
+            };
+            assert!(!selected.is_empty(), "{cells}");
             assert!(
                 page.contains(&format!("\n| {row} | ")),
                 "COMPAT.md has no row {row:?}"
