@@ -57,7 +57,12 @@ impl Simulation {
                     || node.disk.fault_counts().failed_reads > 0
                     || node.disk.is_crashed()
             }
-            Cause::FailedDisk => node.disk.is_crashed() || node.disk.fault_counts().full > 0,
+            Cause::FailedDisk => {
+                // A failed call that opens a file counts as a read.
+                let it = node.disk.fault_counts();
+                let failures = it.full + it.failed_reads + it.failed_writes + it.failed_syncs;
+                node.disk.is_crashed() || failures > 0
+            }
             Cause::IgnoredSyncs | Cause::OldCopy => node.disk.ignores_syncs(),
             Cause::OtherHistory => self.history.recovered_at.is_some(),
             Cause::OldLeader => self.config.drill == Some(FaultDrill::Replicas),
