@@ -65,6 +65,7 @@ pub(super) fn stall_disk(pid: u32, duration: Duration) -> Result<()> {
     let supervisor =
         supervisor.with_context(|| format!("process {pid} does not run under {SLOW_DISK}"))?;
     kill_process(supervisor, Signal::STOP)?;
+    // The stall itself: the disk calls wait for as long as their supervisor is stopped.
     std::thread::sleep(duration);
     Ok(kill_process(supervisor, Signal::CONT)?)
 }

@@ -224,6 +224,7 @@ fn wait_for_space(
         }
         retries += 1;
         metrics.disk_refusals.increment();
+        // Nothing signals that space has been freed.
         kvorum_threads::sleep(POLL_INTERVAL_MIN);
     }
 }

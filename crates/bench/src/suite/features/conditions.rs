@@ -152,6 +152,7 @@ fn measure_stalls(context: &mut ScenarioContext<'_>, member: FindMember) -> Resu
 fn stall_repeatedly(servers: &LocalCluster, index: usize, window: MeasurementWindow) -> Result<()> {
     let mut due = window.from;
     while due < window.until {
+        // The stalls follow a fixed schedule, so that both servers get the same.
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         servers.stall_disk(index, STALL)?;
         due += STALL_INTERVAL;

@@ -304,6 +304,7 @@ pub(super) fn wait_until(what: &str, is_done: impl Fn() -> Result<bool>) -> Resu
             began.elapsed() < WAIT_MAX,
             "waited {WAIT_MAX:?} in vain for {what}"
         );
+        // The servers do not announce these states, so they are polled.
         std::thread::sleep(POLL);
     }
     Ok(())
