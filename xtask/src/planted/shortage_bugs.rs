@@ -97,4 +97,13 @@ pub(super) const BUGS: &[Bug] = &[
             "&& progress.matched < applied && !BUG",
         ),
     },
+    Bug {
+        name: "a leader offers a full member no snapshot before its first commit",
+        file: "member/src/consensus/driver/step_aside.rs",
+        drill: Some("shortages"),
+        change: (
+            "&& self.shortage.take_snapshot_offer(peer)",
+            "&& (self.leadership.settled || !BUG) && self.shortage.take_snapshot_offer(peer)",
+        ),
+    },
 ];

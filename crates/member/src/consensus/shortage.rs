@@ -49,9 +49,12 @@ const GRACE_TICKS: u64 = 3;
 const TRIAL_PAUSE_ELECTIONS: u64 = 4;
 /// Election timeouts for which writes are held beyond the start of the next trial, which then renews or ends the hold.
 const TRIAL_ELECTIONS: u64 = 2;
-/// Election timeouts without a commit after which a member that has left the log takes any snapshot that fits.
-const OUTAGE_ELECTIONS: u64 = 3;
-/// Election timeouts between two snapshots that a leader offers to the same member.
+/// Election timeouts for which a new leader may commit nothing, before a member that has left the log takes any snapshot
+/// that fits.
+const OUTAGE_ELECTIONS: u64 = 1;
+/// Further election timeouts after which it takes the log instead. A leader that has begun a snapshot sends no entries.
+const OFFER_WAIT_ELECTIONS: u64 = 2;
+/// Election timeouts between two snapshots that a leader offers to the same member in one term.
 const OFFER_PAUSE_ELECTIONS: u64 = 10;
 /// Election timeouts for which a member is silent after each refused snapshot. The last number repeats.
 const REFUSAL_PAUSE_ELECTIONS: [u64; 3] = [5, 10, 15];
@@ -187,8 +190,10 @@ pub(super) struct ShortageRule {
     refused_index: u64,
     /// The commit index behind which an entry waits, and since when.
     waiting: Option<(u64, u64)>,
-    /// When a member that has left the log lost its leader, unless it has seen the next one commit.
-    in_doubt_since: Option<u64>,
+    /// Whether a member that has left the log has lost its leader, and has not seen the next one commit.
+    is_in_doubt: bool,
+    /// When it first heard of that next leader.
+    led_since: Option<u64>,
     /// The last notice, and when it was sent.
     sent: Option<(ShortageNotice, u64)>,
     offered_at: BTreeMap<MemberId, u64>,
@@ -257,7 +262,7 @@ impl ShortageRule {
 
     /// The leader has committed the entry before an append, and more.
     pub(super) fn on_commit_without_this_member(&mut self) {
-        self.in_doubt_since = None;
+        (self.is_in_doubt, self.led_since) = (false, None);
     }
 
     /// Decides whether the member takes an append that ends at `last`. `cost` says how many bytes it adds.
@@ -295,12 +300,14 @@ impl ShortageRule {
         let lifetime = self.election_ticks;
         self.peers.retain(|_, (_, at)| now < *at + lifetime);
         self.refusals.take_if(|_| self.log.is_leader);
+        // The next term may depend on a snapshot for its first commit.
+        self.offered_at.retain(|_, _| self.log.is_leader);
         // The leader may have lacked just this member's answers, and its successor may have a smaller store.
         if let Some(refusals) = self.refusals.as_mut().filter(|_| !self.log.has_leader) {
             refusals.silent_until = now;
         }
         // A snapshot has had its chance by then, which the log would spoil.
-        self.is_last_resort |= self.has_outage_lasted(2 * OUTAGE_ELECTIONS);
+        self.is_last_resort |= self.has_outage_lasted(OUTAGE_ELECTIONS + OFFER_WAIT_ELECTIONS);
         let action = match self.acute() {
             Some((resource, _)) => self.advance(resource),
             None => {
@@ -308,9 +315,9 @@ impl ShortageRule {
                 None
             }
         };
-        let is_lost = !self.log.has_leader || self.in_doubt_since.is_some();
-        self.in_doubt_since =
-            (is_lost && self.has_left_log()).then(|| self.in_doubt_since.unwrap_or(now));
+        self.is_in_doubt = (self.is_in_doubt || !self.log.has_leader) && self.has_left_log();
+        let led_since = self.led_since.or(self.log.has_leader.then_some(now));
+        self.led_since = led_since.filter(|_| self.is_in_doubt);
         assert!(
             !(self.log.is_leader && self.is_aside()),
             "a leader must not be aside"
@@ -453,7 +460,7 @@ impl ShortageRule {
     /// Whether the member answers no heartbeats, so that its leader sends neither entries nor snapshots.
     pub(super) fn is_silent(&self) -> bool {
         // After a lost leader, the next one may need the answers to keep its quorum, and to serve reads.
-        self.has_left_log() && self.is_behind() && self.in_doubt_since.is_none()
+        self.has_left_log() && self.is_behind() && !self.is_in_doubt
             || self.refusals.is_some_and(|it| self.now < it.silent_until)
     }
 
@@ -572,7 +579,7 @@ impl ShortageRule {
     }
 
     fn has_outage_lasted(&self, elections: u64) -> bool {
-        (self.in_doubt_since).is_some_and(|at| self.now >= at + elections * self.election_ticks)
+        (self.led_since).is_some_and(|at| self.now >= at + elections * self.election_ticks)
     }
 
     fn acute(&self) -> Option<(Resource, Shortage)> {

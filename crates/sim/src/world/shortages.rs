@@ -29,6 +29,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const VERDICT_MAX: Duration = Duration::from_secs(3);
 /// The pause between two trials, a handover and a trial.
 const RETRIAL_MAX: Duration = Duration::from_secs(8);
+/// The leader's resignation, an election, the wait for its first commit, a snapshot and a trial.
+const STAND_IN_MAX: Duration = Duration::from_secs(10);
 /// The pause between two offers of a snapshot, and its transfer.
 const RETURN_MAX: Duration = Duration::from_secs(20);
 
@@ -38,7 +40,19 @@ pub(super) struct ResourceLimit {
     resource: Resource,
     store_bytes: u64,
     spare_bytes: u64,
+    last_resort_bytes: u64,
     until: Moment,
+}
+
+impl ResourceLimit {
+    fn shortage(self) -> Shortage {
+        Shortage {
+            is_acute: true,
+            spare_bytes: self.spare_bytes,
+            last_resort_bytes: self.last_resort_bytes,
+            takes_snapshots: true,
+        }
+    }
 }
 
 impl Simulation {
@@ -61,19 +75,13 @@ impl Simulation {
         let is_reached =
             |it: &ResourceLimit| process.view.footprint().of(it.resource) >= it.store_bytes;
         let short = node.limit.filter(is_reached);
-        let short = short.map(|it| (it.resource, it.spare_bytes));
+        let short = short.map(|it| (it.resource, it.shortage()));
         let before = std::mem::replace(&mut process.upkeep.shortage, short);
         if before != short {
             if let Some((resource, _)) = before {
                 process.input(CoreInput::Shortage(resource, None));
             }
-            if let Some((resource, spare_bytes)) = short {
-                let shortage = Shortage {
-                    is_acute: true,
-                    spare_bytes,
-                    last_resort_bytes: spare_bytes,
-                    takes_snapshots: true,
-                };
+            if let Some((resource, shortage)) = short {
                 process.input(CoreInput::Shortage(resource, Some(shortage)));
             }
         }
@@ -106,6 +114,7 @@ impl Simulation {
             resource: *self.shortage_rng.pick(&[Resource::Disk, Resource::Memory]),
             store_bytes: 0,
             spare_bytes,
+            last_resort_bytes: spare_bytes,
             until: self.now + length,
         });
     }
@@ -119,7 +128,7 @@ impl LivenessDrill<'_> {
             members.swap(last, self.draw(0, last));
         }
         let spare = (members.len() - 1) / 2;
-        match self.draw(0, 5) {
+        match self.draw(0, 6) {
             0 | 1 => {
                 let (short, with_room) = members.split_at(self.draw(1, spare));
                 self.fill_minority(short, with_room)
@@ -130,6 +139,7 @@ impl LivenessDrill<'_> {
             }
             3 => self.lose_members_beside_a_short_one(members[0], &members[1..=spare]),
             4 => self.cut_off_a_needed_member(&members[..=spare]),
+            5 => self.lose_members_beside_one_that_has_left(members[0], &members[1..=spare]),
             _ => self.shrink_the_store(members[0]),
         }?;
         self.world.cuts.clear();
@@ -205,6 +215,38 @@ impl LivenessDrill<'_> {
         self.expect_writes(lost[0])?;
         self.world
             .count_event("short members needed and spared again");
+        Ok(())
+    }
+
+    /// Its last resort must go to a snapshot, because a real disk may have no room for all the log that it has missed.
+    fn lose_members_beside_one_that_has_left(
+        &mut self,
+        short: NodeIndex,
+        lost: &[NodeIndex],
+    ) -> Verdict {
+        // Other clients would shrink the store, which brings a snapshot too.
+        let paused = self.pause_other_clients()?;
+        self.fill(&[short], 0);
+        let limit = self.world.nodes[short].limit.as_mut().expect("just set");
+        limit.last_resort_bytes = AMPLE;
+        self.await_state("a member must keep within its margin", RETURN_MAX, |it| {
+            it.world.condition(short).has_left_log()
+        })?;
+        self.run_for(SECOND)?;
+        let snapshots = |it: &Self| {
+            let process = it.world.nodes[short].process.as_ref();
+            process.map_or(0, |it| it.snapshots_taken)
+        };
+        let before = snapshots(self);
+        lost.iter()
+            .for_each(|it| self.isolate(*it, 10 * RETURN_MAX));
+        self.await_state("a member that has left must return", STAND_IN_MAX, |it| {
+            it.world.condition(short).aside().is_none() && it.world.holds_writes(short)
+        })?;
+        self.require("it must return by a snapshot", snapshots(self) > before)?;
+        self.expect_deletes_through(short)?;
+        self.resume_writes(paused);
+        self.world.count_event("returns by a snapshot in an outage");
         Ok(())
     }
 

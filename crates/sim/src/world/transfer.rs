@@ -270,7 +270,8 @@ impl Simulation {
             return false;
         }
         // The drills with deadlines give a snapshot the room that it needs.
-        if let Some((resource, 0)) = process.upkeep.shortage
+        if let Some((resource, shortage)) = process.upkeep.shortage
+            && shortage.last_resort_bytes == 0
             && !self.config.drill.is_some_and(FaultDrill::has_deadlines)
         {
             process.input(CoreInput::NoRoomForSnapshot(resource));

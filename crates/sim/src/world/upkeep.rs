@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_member::consensus::Resource;
+use kvorum_member::consensus::{Resource, Shortage};
 use kvorum_member::core::CoreInput;
 use kvorum_member::reconfiguration::{Contact, PROMOTION_INTERVAL};
 use kvorum_proto::ids::{MemberId, Moment};
@@ -22,7 +22,7 @@ pub(super) struct Upkeep {
     links: BTreeMap<MemberId, (bool, Moment)>,
     promotes_at: Moment,
     /// The resource that is short and its margin, as last told to the core.
-    pub(super) shortage: Option<(Resource, u64)>,
+    pub(super) shortage: Option<(Resource, Shortage)>,
 }
 
 impl Upkeep {

@@ -254,7 +254,8 @@ fn member_with_a_low_disk_stands_in_for_one_that_stops() {
     cluster.move_leader_to(1);
     disks[0].add_ballast(disks[0].free_bytes() - (4 << 20));
     wait_for_log(&cluster, 0, ASIDE);
-    for _ in 0..10 {
+    // The store stays small, but the log that the member misses is larger than all its free space.
+    for _ in 0..15 {
         put_megabytes(&cluster, 1, "k", 4).expect("two members have room");
         compact(&cluster, 1);
     }

@@ -144,10 +144,10 @@ impl Consensus {
     }
 
     /// Sends a full peer a snapshot, because replaying the log would make it store keys that were deleted later.
+    /// A new leader does so before its first commit, which may depend on that peer.
     fn offer_snapshot(&mut self, peer: MemberId) {
         let applied = self.node.raft.raft_log.applied;
-        if self.leadership.settled
-            && self.is_leader()
+        if self.is_leader()
             && let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0)
             && progress.state != ProgressState::Snapshot
             && progress.matched < applied

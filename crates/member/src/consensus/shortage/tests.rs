@@ -133,6 +133,8 @@ fn outage_makes_a_member_that_has_left_ask_for_any_snapshot_that_fits() {
     member.tick(1);
     member.log.has_leader = true;
     member.tick(OUTAGE_ELECTIONS * 10);
+    assert_eq!(member.notice().snapshot_bytes_max, 300);
+    member.tick(1);
     assert!(!member.rule.is_silent());
     assert_eq!(member.notice().snapshot_bytes_max, 408);
     member.rule.on_commit_without_this_member();
@@ -190,10 +192,13 @@ fn outage_spends_the_last_resort_on_a_snapshot_first_and_then_on_the_log() {
         .on_measured(Resource::Disk, Some(shortage(0, 500)));
     assert!(!member.rule.takes_append(12, true, |_| 9));
     (member.log.committed, member.log.has_leader) = (12, false);
+    // No leader has had the chance to offer a snapshot, however long the election takes.
+    member.tick(100);
+    member.log.has_leader = true;
     member.tick(OUTAGE_ELECTIONS * 10 + 1);
     assert_eq!(member.notice().snapshot_bytes_max, 500);
     assert!(!member.rule.takes_append(12, true, |_| 9));
-    member.tick(OUTAGE_ELECTIONS * 10);
+    member.tick(OFFER_WAIT_ELECTIONS * 10);
     assert!(member.rule.takes_append(12, true, |_| 9));
     assert!(!member.rule.takes_append(13, true, |_| 500));
 }
