@@ -212,11 +212,8 @@ fn wait_for_space(
         let result = run();
         let may_wait = match &result {
             Err(WalError::DiskFull { .. }) if is_write => retries < SPACE_RETRIES,
-            // A rotation may have failed in the sync of its directory, which cannot be repeated. Before that, it waits
-            // like a hung disk, because a member that stopped for lack of a file could not start again either.
-            Err(WalError::DiskFull { operation, .. }) => {
-                !operation.starts_with("renaming") && !kvorum_threads::is_stopping()
-            }
+            // A rotation waits like a hung disk, because a member that stopped for lack of a file could not start again.
+            Err(WalError::DiskFull { .. }) => !kvorum_threads::is_stopping(),
             _ => false,
         };
         if !may_wait {

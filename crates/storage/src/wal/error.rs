@@ -156,6 +156,16 @@ impl WalError {
         move |source| Self::from_io(file, operation, source)
     }
 
+    /// The error of a rotation's last step. It is never [`WalError::DiskFull`], after which a rotation may be repeated: a
+    /// second sync of the directory could succeed without making the name durable.
+    pub(super) fn of_renaming(file: &Path, source: io::Error) -> Self {
+        Self::Disk {
+            file: file.to_owned(),
+            operation: "renaming the next WAL file",
+            source,
+        }
+    }
+
     /// Adds context to an I/O error. A full disk becomes [`WalError::DiskFull`].
     pub(super) fn from_io(file: &Path, operation: &'static str, source: io::Error) -> Self {
         let file = file.to_owned();

@@ -54,7 +54,8 @@ impl<V: Vfs> WalExecutor<V> {
     ///
     /// # Errors
     ///
-    /// Any I/O error. The process must stop instead of retrying, except after [`WalError::lacks_descriptors`].
+    /// Any I/O error. The process must stop instead of retrying, except after [`WalError::DiskFull`] or
+    /// [`WalError::lacks_descriptors`].
     ///
     /// # Panics
     ///
@@ -81,7 +82,8 @@ impl<V: Vfs> WalExecutor<V> {
                     self.start_next_file(*next, head, (*spare, *prepared), bytes)?;
                 }
                 let synced = self.vfs.sync_directory(&self.directory);
-                synced.map_err(|it| self.current_file_error("renaming the next WAL file", it))
+                synced
+                    .map_err(|it| WalError::of_renaming(&self.directory.join(next.to_string()), it))
             }
             WalDiskOp::ZeroFill { .. }
             | WalDiskOp::PrepareNextFile { .. }
@@ -163,7 +165,7 @@ impl<V: Vfs> WalExecutor<V> {
         ))?;
         self.vfs
             .rename(&temp_path, &final_path)
-            .map_err(WalError::during(&final_path, "renaming the next WAL file"))?;
+            .map_err(|it| WalError::of_renaming(&final_path, it))?;
         self.current = (next, file);
         self.watch_current_file();
         self.counts.bytes_written += head.len() as u64;
