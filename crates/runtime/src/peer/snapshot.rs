@@ -13,7 +13,7 @@
 //!
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/snapshot_sender.go`, `http.go` (`snapshotHandler`).
 
-mod compression;
+pub(super) mod compression;
 mod install;
 mod receiving;
 mod sending;
@@ -39,7 +39,7 @@ const _: () = assert!(
 );
 
 /// Says that the checkpoint files come in the blocks of `compression`.
-const COMPRESSION_HEADER: (&str, &str) = ("x-kvorum-compression", "zstd");
+pub(super) const COMPRESSION_HEADER: (&str, &str) = ("x-kvorum-compression", "zstd");
 
 /// How long a snapshot transfer may go without receiving a byte.
 /// Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/peer.go`, `ConnReadTimeout`.

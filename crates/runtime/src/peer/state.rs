@@ -1,5 +1,5 @@
 //! Transfers a member's state to a peer that repairs itself. Request and offer are JSON in a header, and the response's
-//! body is a snapshot stream.
+//! body is a snapshot stream. It comes in compressed blocks if both request and response say so.
 
 use std::io;
 use std::time::Duration;
@@ -10,13 +10,15 @@ use kvorum_member::checkpoint::stream::{SendStep, SnapshotStreamEncoder};
 use kvorum_member::repair::{StateOffer, StateRequest};
 use kvorum_transport::{
     HttpBody, HttpConnection, HttpRequest, HttpResponseFuture, OutgoingHttpBody, OutgoingRequest,
-    PageHandler, http_responses,
+    PageHandler, StreamingHttpResponse, http_responses,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::Dialer;
+use super::snapshot::COMPRESSION_HEADER;
+use super::snapshot::compression::{BlockDecoder, BlockEncoder};
 use super::throttle::SnapshotThrottle;
 use crate::{WalLatency, lower_priority};
 
@@ -70,6 +72,10 @@ impl From<io::Error> for FetchError {
 pub(crate) struct StateDownload {
     pub(crate) offer: StateOffer,
     body: HttpBody,
+    /// `None` if the peer does not compress.
+    blocks: Option<BlockDecoder>,
+    /// Received bytes that `blocks` has not taken yet.
+    input: Bytes,
     _connection: HttpConnection,
 }
 
@@ -84,12 +90,21 @@ impl StateDownload {
         opened.map_err(io::Error::from)?
     }
 
-    /// Also returns `None` if the transfer breaks off, which the decoder then reports.
+    /// Also returns `None` if the transfer breaks off or has a damaged block, which the stream's decoder then reports.
     pub(crate) async fn next_chunk(&mut self) -> Option<Bytes> {
-        timeout(IDLE_TIMEOUT, self.body.next_chunk())
-            .await
-            .ok()?
-            .ok()?
+        loop {
+            if let Some(blocks) = &mut self.blocks
+                && let Some(part) = blocks.decode_next(&mut self.input).ok()?
+            {
+                return Some(part);
+            }
+            let chunk = timeout(IDLE_TIMEOUT, self.body.next_chunk()).await;
+            let chunk = chunk.ok()?.ok()??;
+            match self.blocks {
+                Some(_) => self.input = chunk,
+                None => return Some(chunk),
+            }
+        }
     }
 
     async fn request_offer(
@@ -101,18 +116,25 @@ impl StateDownload {
         let request = OutgoingRequest {
             method: "GET",
             path: PATH.to_owned(),
-            headers: vec![(HEADER, serde_json::json!(request).to_string())],
+            headers: vec![
+                (HEADER, serde_json::json!(request).to_string()),
+                (COMPRESSION_HEADER.0, COMPRESSION_HEADER.1.to_owned()),
+            ],
             body: OutgoingHttpBody::Whole(Bytes::new()),
         };
         let response = connection.send(request).await?;
         let offer = response
             .header(HEADER)
             .and_then(|text| serde_json::from_str(text).ok());
+        let is_compressed = response.header(COMPRESSION_HEADER.0) == Some(COMPRESSION_HEADER.1);
         let (status, body) = (response.status, response.body);
         if let (200, Some(offer)) = (status, offer) {
+            let blocks = is_compressed.then(BlockDecoder::new).transpose();
             return Ok(Self {
                 offer,
                 body,
+                blocks: blocks.map_err(io::Error::other)?,
+                input: Bytes::new(),
                 _connection: connection,
             });
         }
@@ -138,41 +160,63 @@ impl StateDownload {
     }
 }
 
-/// Encodes `state` on a low-priority thread, which holds `permit` until it is done.
+/// Answers `request`. It encodes `state` on a low-priority thread, which holds `permit` until it is done.
 pub(crate) fn stream_state(
+    request: &HttpRequest,
+    offer: StateOffer,
     state: BackendExport,
     latency: WalLatency,
     permit: OwnedSemaphorePermit,
-) -> io::Result<OutgoingHttpBody> {
-    let (chunks, body) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+) -> io::Result<StreamingHttpResponse> {
+    let is_compressed = request.header(COMPRESSION_HEADER.0) == Some(COMPRESSION_HEADER.1);
+    let blocks = is_compressed.then(BlockEncoder::new).transpose()?;
+    let mut headers = vec![(HEADER, serde_json::json!(offer).to_string())];
+    headers.extend(is_compressed.then(|| (COMPRESSION_HEADER.0, COMPRESSION_HEADER.1.to_owned())));
+    // A block's header takes a place of its own.
+    let (chunks, body) = mpsc::channel(BUFFERED_CHUNKS_MAX * (1 + usize::from(is_compressed)));
     kvorum_threads::spawn("snapshot", move || {
         lower_priority();
         // Damage does not stop this member here: with the receiver down, the quorum may need it.
-        if let Err(error) = encode_state(&state, SnapshotThrottle::new(latency), &chunks) {
+        if let Err(error) = encode_state(&state, SnapshotThrottle::new(latency), blocks, &chunks) {
             warn!(%error, "cannot send this member's state to a peer");
         }
         drop(permit);
     })?;
-    Ok(OutgoingHttpBody::Chunked(Box::new(body)))
+    Ok(StreamingHttpResponse {
+        status: 200,
+        headers,
+        body: OutgoingHttpBody::Chunked(Box::new(body)),
+    })
 }
 
 fn encode_state(
     state: &BackendExport,
     mut throttle: SnapshotThrottle,
+    mut blocks: Option<BlockEncoder>,
     chunks: &mpsc::Sender<Bytes>,
 ) -> io::Result<()> {
     // This thread belongs to no runtime, and a send with a timeout needs a timer.
     let timer = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()?;
+    let enqueue = |bytes| {
+        timer
+            .block_on(chunks.send_timeout(bytes, IDLE_TIMEOUT))
+            .is_ok()
+    };
     let mut encoder = SnapshotStreamEncoder::new(state);
     loop {
         match encoder.step().map_err(io::Error::other)? {
             SendStep::Read(_) => {}
             SendStep::Bytes(bytes) => {
                 kvorum_threads::sleep(throttle.delay_before_sending(bytes.len() as u64));
-                let sent = timer.block_on(chunks.send_timeout(bytes, IDLE_TIMEOUT));
-                sent.map_err(|_| io::Error::other("the peer has stopped reading"))?;
+                let is_open = match &mut blocks {
+                    Some(blocks) => blocks.send(bytes, enqueue),
+                    None => enqueue(bytes),
+                };
+                if !is_open {
+                    return Err(io::Error::other("the peer has stopped reading"));
+                }
             }
             SendStep::End => return Ok(()),
         }

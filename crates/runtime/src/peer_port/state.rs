@@ -43,12 +43,8 @@ pub(super) async fn handle_state_request(
     // Authentication may have been enabled since the first check.
     guard.check_caller(member, request).await?;
     info!(remote_peer_id = %wanted.member(), index = offer.index, "sending this member's state to a peer for its repair");
-    let body = stream_state(state, latency, permit);
-    Ok(StreamingHttpResponse {
-        status: 200,
-        headers: vec![(HEADER, json!(offer).to_string())],
-        body: body.map_err(|error| http_responses::error(STATUS_NOT_YET, &error.to_string()))?,
-    })
+    stream_state(request, offer, state, latency, permit)
+        .map_err(|error| http_responses::error(STATUS_NOT_YET, &error.to_string()))
 }
 
 pub(super) async fn handle_position_request(

@@ -5,7 +5,7 @@
 //! have no checksum, because that of the stream inside them covers every byte.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use zstd::bulk::{Compressor, Decompressor};
@@ -42,30 +42,46 @@ const INITIAL_BYTES: usize = 2 << 20;
 const DELAY_SECONDS_MAX: f64 = FAST_LINK_SECONDS_PER_BYTE * (32 << 20) as f64;
 
 /// Turns the parts of a snapshot stream into blocks.
-pub(super) struct BlockEncoder {
+pub(in crate::peer) struct BlockEncoder {
     compressor: Compressor<'static>,
     encoded_bytes: usize,
     /// How much longer the sender has lately waited for the link than it would have for a fast one. May be negative.
     delay_seconds: f64,
+    cpu_wait: CpuWaitMeter,
 }
 
 impl BlockEncoder {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(in crate::peer) fn new() -> io::Result<Self> {
         Ok(Self {
             compressor: Compressor::new(LEVEL)?,
             encoded_bytes: 0,
             delay_seconds: 0.0,
+            cpu_wait: CpuWaitMeter::default(),
         })
     }
 
+    /// Passes the block for `plain` to `enqueue`, whose waits tell how slow the link is. Returns false as soon as that does.
+    pub(in crate::peer) fn send(
+        &mut self,
+        plain: Bytes,
+        enqueue: impl FnMut(Bytes) -> bool,
+    ) -> bool {
+        let block = self.encode(plain);
+        let ready_at = Instant::now();
+        let is_open = block.into_iter().all(enqueue);
+        let (link, cpu) = (ready_at.elapsed(), self.cpu_wait.take_wait());
+        self.record_waits(link, cpu);
+        is_open
+    }
+
     /// Records how long the last block has waited for the link, and the thread for a core since the block before.
-    pub(super) fn record_waits(&mut self, link: Duration, cpu: Duration) {
+    fn record_waits(&mut self, link: Duration, cpu: Duration) {
         let delay = self.delay_seconds + link.as_secs_f64() - CPU_WAIT_WEIGHT * cpu.as_secs_f64();
         self.delay_seconds = delay.clamp(-DELAY_SECONDS_MAX, DELAY_SECONDS_MAX);
     }
 
     /// Returns the header and the payload of the block. They are separate, so that plain bytes are not copied.
-    pub(super) fn encode(&mut self, plain: Bytes) -> [Bytes; 2] {
+    fn encode(&mut self, plain: Bytes) -> [Bytes; 2] {
         assert!(
             plain.len() <= BLOCK_BYTES_MAX,
             "a part of a snapshot stream must fit into one block"
@@ -90,13 +106,13 @@ impl BlockEncoder {
 
 /// Tells how long a thread has been ready to run without getting a core.
 #[derive(Default)]
-pub(super) struct CpuWaitMeter {
+struct CpuWaitMeter {
     total: Duration,
 }
 
 impl CpuWaitMeter {
     /// Returns the calling thread's wait since the previous call, or zero if the kernel does not count it.
-    pub(super) fn take_wait(&mut self) -> Duration {
+    fn take_wait(&mut self) -> Duration {
         let counters = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
         let nanos = counters.split(' ').nth(1).and_then(|it| it.parse().ok());
         let total = nanos.map_or(self.total, Duration::from_nanos);
@@ -113,7 +129,7 @@ fn with_header(kind: u8, payload: Bytes) -> [Bytes; 2] {
 
 /// Reasons the blocks of a snapshot are rejected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum BlockError {
+pub(in crate::peer) enum BlockError {
     #[error("compressed snapshot has a block of unknown kind {0}")]
     Kind(u8),
     #[error("snapshot block of length {0} exceeds the limit of {BLOCK_BYTES_MAX}")]
@@ -135,7 +151,7 @@ enum Expected {
 const NEXT_BLOCK: Expected = Expected::Header(BLOCK_HEADER_BYTES);
 
 /// Turns blocks, which may be split anywhere, back into the snapshot stream.
-pub(super) struct BlockDecoder {
+pub(in crate::peer) struct BlockDecoder {
     decompressor: Decompressor<'static>,
     expected: Expected,
     /// The start of a header or of a compressed payload.
@@ -143,7 +159,7 @@ pub(super) struct BlockDecoder {
 }
 
 impl BlockDecoder {
-    pub(super) fn new() -> Result<Self, BlockError> {
+    pub(in crate::peer) fn new() -> Result<Self, BlockError> {
         Ok(Self {
             decompressor: Decompressor::new()?,
             expected: NEXT_BLOCK,
@@ -152,7 +168,10 @@ impl BlockDecoder {
     }
 
     /// Takes bytes from `input` until it has a part of the stream. Returns `None` once `input` is empty.
-    pub(super) fn decode_next(&mut self, input: &mut Bytes) -> Result<Option<Bytes>, BlockError> {
+    pub(in crate::peer) fn decode_next(
+        &mut self,
+        input: &mut Bytes,
+    ) -> Result<Option<Bytes>, BlockError> {
         while !input.is_empty() {
             let (Expected::Header(missing)
             | Expected::Plain(missing)
@@ -183,7 +202,7 @@ impl BlockDecoder {
     }
 
     /// Checks that the input has ended between two blocks.
-    pub(super) fn finish(&self) -> Result<(), BlockError> {
+    pub(in crate::peer) fn finish(&self) -> Result<(), BlockError> {
         match self.expected {
             NEXT_BLOCK => Ok(()),
             _ => Err(BlockError::Truncated),

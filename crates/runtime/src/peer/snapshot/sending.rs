@@ -26,7 +26,7 @@ use crate::lower_priority;
 use kvorum_transport::http_responses;
 use kvorum_transport::{BodyChunkSource, HttpResponse, OutgoingHttpBody, OutgoingRequest};
 
-use super::compression::{BlockEncoder, CpuWaitMeter};
+use super::compression::BlockEncoder;
 use super::{
     BUFFERED_CHUNKS_MAX, COMPRESSION_HEADER, COMPRESSION_VERSION, DISK_HEADER, FILES_PATH,
     FILES_VERSION, IDLE_TIMEOUT, MEMORY_HEADER, NO_SPACE_STATUS, SnapshotFormat, run_on_new_thread,
@@ -210,7 +210,6 @@ async fn post_snapshot(
             chunks,
             throttle,
             blocks,
-            cpu_wait: CpuWaitMeter::default(),
             bytes_sent: SentBytes::default(),
         };
         let streamed = match format {
@@ -296,7 +295,6 @@ struct ThrottledChunkSender {
     throttle: SnapshotThrottle,
     /// `None` if the peer accepts no compression.
     blocks: Option<BlockEncoder>,
-    cpu_wait: CpuWaitMeter,
     bytes_sent: SentBytes,
 }
 
@@ -313,14 +311,10 @@ impl ThrottledChunkSender {
             self.bytes_sent.wire += bytes.len() as u64;
             self.chunks.blocking_send(bytes).is_ok()
         };
-        let Some(blocks) = &mut self.blocks else {
-            return enqueue(bytes);
-        };
-        let block = blocks.encode(bytes);
-        let ready_at = Instant::now();
-        let is_open = block.into_iter().all(enqueue);
-        blocks.record_waits(ready_at.elapsed(), self.cpu_wait.take_wait());
-        is_open
+        match &mut self.blocks {
+            Some(blocks) => blocks.send(bytes, enqueue),
+            None => enqueue(bytes),
+        }
     }
 }
 
