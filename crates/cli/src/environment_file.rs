@@ -3,12 +3,17 @@
 //! Source: systemd.exec(5), `EnvironmentFile=`.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io;
 use std::ops::Range;
 use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
 
 use kvorum_proto::comment;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// Linux starts no program with more than 6 MiB of variables.
+const FILE_BYTES_MAX: usize = 8 << 20;
 
 /// A line that is neither empty nor a comment, with those that continue it.
 pub struct Line {
@@ -22,6 +27,14 @@ pub struct Line {
     value: Option<Vec<u8>>,
     /// Why the line is not what its author has meant.
     mistake: Option<&'static str>,
+}
+
+/// Returns the text of such a file.
+///
+/// # Errors
+/// It cannot be read, or is too large.
+pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    kvorum_go::read_limited(File::open(path)?, FILE_BYTES_MAX)
 }
 
 /// The lines of the file `path`, which has this `text`.

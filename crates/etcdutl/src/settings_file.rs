@@ -14,7 +14,7 @@ pub(crate) type Settings = BTreeMap<String, OsString>;
 
 /// Returns no text for a missing file.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
-    match std::fs::read(path) {
+    match environment_file::read(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("open", path, &error)),
         text => Ok(text.unwrap_or_default()),
     }

@@ -163,7 +163,7 @@ fn say(line: &str, is_json: bool) {
 fn read_files() -> io::Result<(Vec<&'static str>, Vec<Line>)> {
     let (mut found, mut lines) = (Vec::new(), Vec::new());
     for file in FILES {
-        match std::fs::read(file) {
+        match environment_file::read(file) {
             Ok(text) => {
                 lines.extend(environment_file::parse(file, &text));
                 found.push(file);

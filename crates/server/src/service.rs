@@ -58,7 +58,9 @@ pub(crate) fn wait_for_volumes(paths: &[impl AsRef<OsStr>]) {
 /// Adds the settings for one use to `variables`, and returns their names.
 pub(crate) fn add_one_use_settings(variables: &mut Vec<(OsString, OsString)>) -> Vec<OsString> {
     let path = format!("{ONE_USE_DIRECTORY}/kvorum.env");
-    let text = is_service().then(|| fs::read(&path).ok()).flatten();
+    let text = is_service()
+        .then(|| environment_file::read(&path).ok())
+        .flatten();
     let lines = environment_file::parse(&path, &text.unwrap_or_default());
     let names = Vec::from_iter(environment_file::variables(&lines).map(|it| it.0));
     variables.retain(|(name, _)| !names.contains(name));
