@@ -520,6 +520,57 @@ fn leader_that_commits_nothing_is_a_failure() {
 }
 
 #[test]
+fn member_that_only_stores_entries_counts_for_the_quorum() {
+    for (disk, has_quorum) in [(Disk::OnlyStoring, true), (Disk::Bypassed, false)] {
+        let mut cluster = healthy_cluster();
+        silence(&mut cluster, 2, 9.0);
+        cluster.members[2].live = None;
+        live(&mut cluster, 1).reported_condition = Some(Condition {
+            disk,
+            ..Condition::default()
+        });
+        let is_lost = |it: &crate::Finding| it.summary.english.starts_with("No quorum");
+        assert_eq!(
+            !examine(&cluster).iter().any(is_lost),
+            has_quorum,
+            "{disk:?}"
+        );
+    }
+}
+
+#[test]
+fn silent_member_that_may_run_etcd_is_suspected_of_a_hung_disk() {
+    for (runs_etcd, expected) in [
+        (true, "its disk hangs"),
+        (false, "so the fault is on the way"),
+    ] {
+        let mut cluster = healthy_cluster();
+        silence(&mut cluster, 1, 5.0);
+        endpoint_b(&mut cluster);
+        if runs_etcd {
+            for index in [1, 2] {
+                cluster.members[index].versions = version("3.7.1", None);
+                live(&mut cluster, index).upkeep = None;
+            }
+        }
+        cluster.update_failures_from_raft_heartbeats();
+        let advice = advice(&cluster);
+        assert!(advice.contains(expected), "{advice}");
+    }
+}
+
+#[test]
+fn alarm_is_not_called_stale_while_a_member_that_is_aside_is_full() {
+    let mut cluster = healthy_cluster();
+    cluster.no_space.push(id(0));
+    fill_disk(&mut cluster, 1, 1e6);
+    live(&mut cluster, 1).stepped_aside = Some(Trouble::FullDisk);
+    let advice = advice(&cluster);
+    assert!(advice.contains("the disk of m1 is still full"), "{advice}");
+    assert!(!advice.contains("alarm disarm"), "{advice}");
+}
+
+#[test]
 fn condition_is_read_from_the_metrics() {
     let labels = r#"data="sound",disk="working",memory="left-log",quorum="working",role="voter",space="enough""#;
     let page = MetricsPage(format!("kvorum_condition{{{labels}}} 1"));
