@@ -150,12 +150,14 @@ impl SpaceRequirements {
         self.reserve_bytes / 4
     }
 
-    /// The shortage of a low disk.
+    /// The shortage of a low disk, to which `unwritten_bytes` of segments are about to be written.
     #[must_use]
-    pub fn shortage(self, free: FreeBytesAndInodes) -> Shortage {
+    pub fn shortage(self, free: FreeBytesAndInodes, unwritten_bytes: u64) -> Shortage {
         let has_inodes = free.files >= self.free.files / KEPT_DIVISOR;
         let (free_bytes, kept_bytes) = (free.bytes, self.free.bytes / KEPT_DIVISOR);
         let spare_bytes = free_bytes.saturating_sub(kept_bytes);
+        // The margin leaves room for those segments, but the last resort would not.
+        let free_bytes = free_bytes.saturating_sub(unwritten_bytes);
         // This is the largest snapshot that `check_space_for_snapshot` lets pass.
         let half = (free_bytes / 2).min(free_bytes.saturating_sub(kept_bytes / LAST_KEPT_DIVISOR));
         Shortage {
@@ -484,12 +486,28 @@ mod tests {
         }
     }
 
+    /// Guards against a member that catches up faster than it writes segments, and so leaves no room for a vote.
+    #[test]
+    fn last_resort_leaves_room_for_the_unwritten_segments() {
+        for (unwritten, expected) in [(0, 20), (8, 16), (16, 8), (32, 0)] {
+            let shortage = NEEDS.shortage(free_mebibytes(40), unwritten * MIB);
+            assert_eq!(
+                shortage.last_resort_bytes,
+                expected * MIB,
+                "{unwritten} MiB"
+            );
+        }
+    }
+
     #[test]
     fn last_resort_without_inodes_is_for_the_log_alone() {
-        let shortage = NEEDS.shortage(FreeBytesAndInodes {
-            files: 0,
-            ..free_mebibytes(200)
-        });
+        let shortage = NEEDS.shortage(
+            FreeBytesAndInodes {
+                files: 0,
+                ..free_mebibytes(200)
+            },
+            0,
+        );
         assert_eq!(
             (shortage.spare_bytes, shortage.last_resort_bytes),
             (0, 152 * MIB)
@@ -500,7 +518,7 @@ mod tests {
     #[test]
     fn last_resort_is_the_largest_snapshot_that_passes() {
         for (free, expected) in [(200, 152), (80, 40), (40, 20), (20, 4), (10, 0)] {
-            let bytes = NEEDS.shortage(free_mebibytes(free)).last_resort_bytes;
+            let bytes = NEEDS.shortage(free_mebibytes(free), 0).last_resort_bytes;
             assert_eq!(bytes, expected * MIB);
             let disk = vfs::DiskSpace {
                 free_bytes: free * MIB,

@@ -32,6 +32,11 @@ impl View {
         self.index.live_key_count() as u64 * (2 * key_bytes + TOMBSTONE_BYTES)
     }
 
+    /// The number of sealed runs that still wait for their files.
+    pub fn unwritten_run_count(&self) -> usize {
+        self.log.segments().filter(|it| it.1.is_none()).count()
+    }
+
     /// The part of [`View::index_copy_bytes`] that a compaction of all history would free.
     pub fn history_index_bytes(&self) -> u64 {
         self.index_copy_bytes()

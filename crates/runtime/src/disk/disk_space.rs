@@ -246,7 +246,7 @@ fn poll_free_space_until_stopped(member: &MemberHandle, mut monitor: DiskSpaceMo
         refusals_seen = refusals.value();
         let pause = match sample {
             Ok(sample) => {
-                publish_space(member, &monitor.space, &sample, &mut reporter);
+                publish_space(member, &monitor, &sample, &mut reporter);
                 reporter.log_space_status(&monitor, &sample);
                 monitor.next_poll_delay(&sample)
             }
@@ -277,7 +277,7 @@ async fn release_retired_segments(member: MemberHandle) {
 
 fn publish_space(
     member: &MemberHandle,
-    space: &DiskSpaceTracker,
+    DiskSpaceMonitor { space, memory, .. }: &DiskSpaceMonitor,
     sample: &FreeSpaceSample,
     reporter: &mut LowSpaceReporter,
 ) {
@@ -288,7 +288,11 @@ fn publish_space(
     member.set_disk_filling(sample.is_filling);
     let missing_bytes = (sample.needs.recovery_threshold().bytes).saturating_sub(sample.free.bytes);
     member.set_disk_space_low(space.is_low(), missing_bytes);
-    let shortage = space.is_low().then(|| sample.needs.shortage(sample.free));
+    let shortage = space.is_low().then(|| {
+        let runs = member.with_read_view(|view| view.keys.unwritten_run_count());
+        let (run_bytes, _) = memory.run_limits();
+        sample.needs.shortage(sample.free, runs as u64 * run_bytes)
+    });
     if std::mem::replace(&mut reporter.shortage, shortage) != shortage {
         member.send_core_input(core::CoreInput::Shortage(Resource::Disk, shortage));
     }
