@@ -414,6 +414,10 @@ impl Core {
             CoreInput::History(history) => consensus::ConsensusInput::History(history),
             CoreInput::Shortage(resource, it) => {
                 self.consensus.set_zeroed_wal_bytes(self.log.zeroed_bytes());
+                if resource == consensus::Resource::Disk {
+                    self.log
+                        .set_lacks_inodes(it.is_some_and(|it| !it.has_inodes));
+                }
                 consensus::ConsensusInput::Shortage(resource, it)
             }
             CoreInput::NoRoomForSnapshot(it) => consensus::ConsensusInput::NoRoomForSnapshot(it),

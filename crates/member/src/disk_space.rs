@@ -158,14 +158,16 @@ impl SpaceRequirements {
         let spare_bytes = free_bytes.saturating_sub(kept_bytes);
         // The margin leaves room for those segments, but the last resort would not.
         let free_bytes = free_bytes.saturating_sub(unwritten_bytes);
+        let room_bytes = free_bytes.saturating_sub(kept_bytes / LAST_KEPT_DIVISOR);
         // This is the largest snapshot that `check_space_for_snapshot` lets pass.
-        let half = (free_bytes / 2).min(free_bytes.saturating_sub(kept_bytes / LAST_KEPT_DIVISOR));
+        let half = (free_bytes / 2).min(room_bytes);
         Shortage {
             is_acute: true,
-            // At the end of its WAL file, a member without inodes could not even vote. Only an outage is worth that.
-            spare_bytes: u64::from(has_inodes) * spare_bytes,
+            // The log needs no inodes, and a member that left it might be offered nothing but a snapshot later.
+            spare_bytes,
+            room_bytes,
             last_resort_bytes: spare_bytes.max(half),
-            takes_snapshots: has_inodes,
+            has_inodes,
         }
     }
 
@@ -500,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn last_resort_without_inodes_is_for_the_log_alone() {
+    fn member_without_inodes_keeps_its_margin_for_the_log() {
         let shortage = NEEDS.shortage(
             FreeBytesAndInodes {
                 files: 0,
@@ -510,9 +512,9 @@ mod tests {
         );
         assert_eq!(
             (shortage.spare_bytes, shortage.last_resort_bytes),
-            (0, 152 * MIB)
+            (152 * MIB, 152 * MIB)
         );
-        assert!(!shortage.takes_snapshots);
+        assert!(!shortage.has_inodes);
     }
 
     #[test]

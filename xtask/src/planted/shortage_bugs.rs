@@ -106,4 +106,22 @@ pub(super) const BUGS: &[Bug] = &[
             "&& (self.leadership.settled || !BUG) && self.shortage.take_snapshot_offer(peer)",
         ),
     },
+    Bug {
+        name: "a hung follower keeps a full member from standing in",
+        file: "member/src/consensus/driver/step_aside.rs",
+        drill: Some("shortages"),
+        change: (
+            "|| self.disk.makes_way() {",
+            "|| !BUG && self.disk.makes_way() {",
+        ),
+    },
+    Bug {
+        name: "a hung leader keeps a full member from standing in",
+        file: "member/src/consensus/disk_health.rs",
+        drill: Some("shortages"),
+        change: (
+            "is_leader && self.makes_way()",
+            "is_leader && !BUG && self.makes_way()",
+        ),
+    },
 ];

@@ -15,6 +15,10 @@
 //! A blocked leader hands over to a voter that is not, and a blocked follower steps aside under a leader that is not. It
 //! goes on storing entries, because the quorum may need that. If all are blocked, nobody acts.
 //!
+//! A full voter that has left the log stands in only after it has lost its leader, and hung members keep their leader by
+//! answering heartbeats. So while a voter is aside, they [make way](DiskHealth::makes_way) for it: a follower falls silent,
+//! as in etcd, and a leader that commits nothing hands over.
+//!
 //! Time is counted in ticks, so a pause of the whole process is not blamed on the disk.
 
 use super::{RaftConfig, RaftRole, RaftStatus};
@@ -57,6 +61,8 @@ pub(super) struct DiskHealth {
     blocked_ticks: u64,
     /// Whether the last heartbeat came from a leader whose own disks keep up.
     is_leader_sound: bool,
+    /// Whether a full voter has stepped aside.
+    has_substitute: bool,
     window: LatencyWindow,
     /// The verdict on the last complete window.
     is_slow: bool,
@@ -167,6 +173,16 @@ impl DiskHealth {
         };
     }
 
+    /// Called before each [`tick`](Self::tick).
+    pub(super) fn track_substitute(&mut self, has_substitute: bool) {
+        self.has_substitute = has_substitute;
+    }
+
+    /// Whether the WAL hangs while a full voter could take this member's place in the quorum.
+    pub(super) fn makes_way(&self) -> bool {
+        self.has_substitute && self.wal_condition() >= Disk::Stalled
+    }
+
     /// A follower cannot tell whether its disk is still slow, so it does not ask for the leadership for a while.
     pub(super) fn was_too_slow_to_lead(&self, now: u64) -> bool {
         let pause = SLOW_PAUSE_ELECTIONS * self.election_ticks;
@@ -206,6 +222,10 @@ impl DiskHealth {
         self.uncommitted = (log.committed.0, if waits { ticks + 1 } else { 0 });
         let is_only_blocked = self.is_apply_stalled() && !self.are_commits_stalled();
         if is_leader && is_only_blocked && self.may_hand_over(now) {
+            (self.handed_over_at, self.was_slow) = (Some(now), false);
+            return Some(DiskAction::HandOver(Reason::Unfit));
+        }
+        if is_leader && self.makes_way() && self.are_commits_stalled() && self.may_hand_over(now) {
             (self.handed_over_at, self.was_slow) = (Some(now), false);
             return Some(DiskAction::HandOver(Reason::Unfit));
         }
@@ -252,7 +272,8 @@ impl DiskHealth {
     fn may_hand_over(&self, now: u64) -> bool {
         // A bypassed or blocked leader serves nobody, so it tries again soon. In any other state, a handover may cost more
         // than it gains.
-        let elections = match self.condition() == Disk::Bypassed || self.is_apply_stalled() {
+        let is_urgent = self.condition() == Disk::Bypassed || self.is_apply_stalled();
+        let elections = match is_urgent || self.makes_way() {
             true => HANDOVER_RETRY_ELECTIONS,
             false => HANDOVER_PAUSE_ELECTIONS,
         };

@@ -18,6 +18,9 @@
 //! prepared. It returns when it has room, or by a snapshot that fits. If the cluster then stops for lack of it, it also
 //! spends its *last resort*: on a snapshot if one fits, and otherwise on the log.
 //!
+//! etcd members hold no writes for anybody. So a needed member stops taking data before its disk is really full. The
+//! cluster then waits for space, which is better than a member that has exited.
+//!
 //! A member that has no room for the snapshot that it needs has left the log too, although it may be far from full. Every
 //! leader would send the next snapshot after the next heartbeat response, so it stays silent for a while after each refusal.
 //!
@@ -27,8 +30,9 @@
 //! # Invariants
 //!
 //! - A leader is never aside, and a learner holds no writes.
-//! - A member refuses an entry only while it is aside. One that the quorum waits for brings it back, unless it also lacks
-//!   committed entries for which it has no room. So the members that have the newest commit can always commit a delete.
+//! - A member refuses an entry only while it is aside, or if its data would fill the disk. One that the quorum waits for
+//!   brings it back, unless it also lacks committed entries for which it has no room. So the members that have the newest
+//!   commit can commit a delete, unless such data precedes it.
 
 #[cfg(test)]
 mod tests;
@@ -70,8 +74,10 @@ pub struct Shortage {
     pub spare_bytes: u64,
     /// The last resort: how much it can take if the cluster depends on it, or for a snapshot. It includes the margin.
     pub last_resort_bytes: u64,
-    /// Whether a snapshot may use the last resort. Unlike the log, it needs new files.
-    pub takes_snapshots: bool,
+    /// How much it can take while the quorum needs it, from members that do not hold their writes.
+    pub room_bytes: u64,
+    /// Whether it can create files. A snapshot needs that, and the log does not.
+    pub has_inodes: bool,
 }
 
 /// What a short member tells its peers.
@@ -120,6 +126,7 @@ impl StoreFootprint {
 /// What the rule needs to know of Raft.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogFacts {
+    pub(super) term: u64,
     pub(super) is_leader: bool,
     pub(super) has_leader: bool,
     pub(super) is_voter: bool,
@@ -181,6 +188,8 @@ pub(super) struct ShortageRule {
     /// of these appends, even if that did not fit.
     taken_bytes: u64,
     latest_append_bytes: u64,
+    /// How much of the disk's room has gone to other entries since the last measurement.
+    filled_bytes: u64,
     /// What is left of the space that the WAL already had when the disk ran low. It is spent after the margin, and once.
     prepared_bytes: u64,
     /// Whether the last resort has taken the place of the margin, until the others commit without this member again.
@@ -221,6 +230,9 @@ impl ShortageRule {
         // the memory is a fixed allowance instead.
         if self.acute().is_some_and(|(it, _)| it == resource) && resource == Resource::Disk {
             self.taken_bytes = u64::from(self.has_left_log()) * self.latest_append_bytes;
+        }
+        if resource == Resource::Disk {
+            self.filled_bytes = 0;
         }
         match shortage {
             Some(shortage) => self.own.insert(resource, shortage),
@@ -270,7 +282,7 @@ impl ShortageRule {
         &mut self,
         last: u64,
         is_committed: bool,
-        cost: impl FnOnce(Resource) -> u64,
+        cost: impl Fn(Resource) -> u64,
     ) -> bool {
         let Some((resource, shortage)) = self.acute() else {
             return true;
@@ -287,6 +299,9 @@ impl ShortageRule {
             if cost > 0 && self.taken_bytes > self.margin(shortage) {
                 self.step_aside(resource);
             }
+        } else if !self.has_left_log() && !self.has_room_for(cost) {
+            self.refused_index = last;
+            return false;
         }
         if self.has_left_log() {
             self.refused_index = last;
@@ -294,8 +309,28 @@ impl ShortageRule {
         !self.has_left_log()
     }
 
+    /// Decides whether the disk can take new entries that the quorum may need it for, and counts them if so.
+    pub(super) fn has_room_for(&mut self, cost: impl Fn(Resource) -> u64) -> bool {
+        // Deletes and compactions cost no memory, and may use the last of the disk.
+        let disk = self.own.get(&Resource::Disk);
+        let Some(disk) = disk.filter(|_| cost(Resource::Memory) > 0) else {
+            return true;
+        };
+        let bytes = cost(Resource::Disk);
+        if self.filled_bytes + bytes <= disk.room_bytes {
+            self.filled_bytes += bytes;
+        } else if bytes <= self.prepared_bytes {
+            self.prepared_bytes -= bytes;
+        } else {
+            return false;
+        }
+        true
+    }
+
     /// Called at each tick, and after each measurement or notice.
     pub(super) fn update(&mut self, now: u64, log: LogFacts) -> Option<TrialAction> {
+        // After a handover, the time without a leader is too short to be seen here.
+        let has_lost_leader = !log.has_leader || log.term != self.log.term;
         (self.now, self.log) = (now, log);
         let lifetime = self.election_ticks;
         self.peers.retain(|_, (_, at)| now < *at + lifetime);
@@ -315,7 +350,7 @@ impl ShortageRule {
                 None
             }
         };
-        self.is_in_doubt = (self.is_in_doubt || !self.log.has_leader) && self.has_left_log();
+        self.is_in_doubt = (self.is_in_doubt || has_lost_leader) && self.has_left_log();
         let led_since = self.led_since.or(self.log.has_leader.then_some(now));
         self.led_since = led_since.filter(|_| self.is_in_doubt);
         assert!(
@@ -501,6 +536,15 @@ impl ShortageRule {
             .is_some_and(|it| it.stance != Stance::Near)
     }
 
+    /// Whether another voter has stepped aside, and so might stand in for this member.
+    pub(super) fn has_substitute(&self) -> bool {
+        let is_aside = |id: &MemberId| {
+            self.notice_of(*id)
+                .is_some_and(|it| it.stance == Stance::Aside)
+        };
+        self.log.other_voters.iter().any(is_aside)
+    }
+
     pub(super) fn peers_aside(&self) -> BTreeSet<MemberId> {
         let aside = self.peers.iter();
         let aside = aside.filter(|(_, (notice, _))| notice.stance == Stance::Aside);
@@ -565,7 +609,7 @@ impl ShortageRule {
         // a store that has shrunk, because one of the same size would leave it just as full.
         match self.has_left_log() {
             false => 0,
-            true if !shortage.takes_snapshots => 0,
+            true if !shortage.has_inodes => 0,
             true if is_outage || self.is_quorum_short() => capacity,
             true => capacity.min(own - own / SHRUNK_DIVISOR),
         }

@@ -219,7 +219,8 @@ impl MemoryPlan {
                 || refused_for >= PEAK_LENGTH_MAX,
             spare_bytes: self.percent(2),
             last_resort_bytes: self.percent(2),
-            takes_snapshots: true,
+            room_bytes: u64::MAX,
+            has_inodes: true,
         })
     }
 

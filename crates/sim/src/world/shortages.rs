@@ -29,8 +29,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const VERDICT_MAX: Duration = Duration::from_secs(3);
 /// The pause between two trials, a handover and a trial.
 const RETRIAL_MAX: Duration = Duration::from_secs(8);
-/// The leader's resignation, an election, the wait for its first commit, a snapshot and a trial.
-const STAND_IN_MAX: Duration = Duration::from_secs(10);
+/// A stall, the leader's resignation, an election, the wait for its first commit, a snapshot and a trial.
+const STAND_IN_MAX: Duration = Duration::from_secs(12);
 /// The pause between two offers of a snapshot, and its transfer.
 const RETURN_MAX: Duration = Duration::from_secs(20);
 
@@ -41,6 +41,7 @@ pub(super) struct ResourceLimit {
     store_bytes: u64,
     spare_bytes: u64,
     last_resort_bytes: u64,
+    has_inodes: bool,
     until: Moment,
 }
 
@@ -50,7 +51,8 @@ impl ResourceLimit {
             is_acute: true,
             spare_bytes: self.spare_bytes,
             last_resort_bytes: self.last_resort_bytes,
-            takes_snapshots: true,
+            room_bytes: AMPLE,
+            has_inodes: self.has_inodes,
         }
     }
 }
@@ -65,6 +67,9 @@ impl Simulation {
             let length = Duration::from_millis(self.shortage_rng.between(200, 8_000));
             let spare_bytes = *self.shortage_rng.pick(&MARGINS);
             self.make_short(node_index, spare_bytes, length);
+            let limit = self.nodes[node_index].limit.as_mut().expect("just set");
+            // Its WAL file then outgrows its size, and must still survive every crash.
+            limit.has_inodes = limit.resource == Resource::Memory || spare_bytes < AMPLE;
         }
         let node = &mut self.nodes[node_index];
         node.limit
@@ -115,6 +120,7 @@ impl Simulation {
             store_bytes: 0,
             spare_bytes,
             last_resort_bytes: spare_bytes,
+            has_inodes: true,
             until: self.now + length,
         });
     }
@@ -128,7 +134,7 @@ impl LivenessDrill<'_> {
             members.swap(last, self.draw(0, last));
         }
         let spare = (members.len() - 1) / 2;
-        match self.draw(0, 6) {
+        match self.draw(0, 7) {
             0 | 1 => {
                 let (short, with_room) = members.split_at(self.draw(1, spare));
                 self.fill_minority(short, with_room)
@@ -139,7 +145,7 @@ impl LivenessDrill<'_> {
             }
             3 => self.lose_members_beside_a_short_one(members[0], &members[1..=spare]),
             4 => self.cut_off_a_needed_member(&members[..=spare]),
-            5 => self.lose_members_beside_one_that_has_left(members[0], &members[1..=spare]),
+            5 | 6 => self.lose_members_beside_one_that_has_left(members[0], &members[1..=spare]),
             _ => self.shrink_the_store(members[0]),
         }?;
         self.world.cuts.clear();
@@ -237,14 +243,20 @@ impl LivenessDrill<'_> {
             let process = it.world.nodes[short].process.as_ref();
             process.map_or(0, |it| it.snapshots_taken)
         };
-        let before = snapshots(self);
-        lost.iter()
-            .for_each(|it| self.isolate(*it, 10 * RETURN_MAX));
+        let (before, length) = (snapshots(self), STAND_IN_MAX + RETRIAL_MAX + 2 * SECOND);
+        let (has_hung_disks, end) = (self.draw(0, 1) == 0, self.world.now + length);
+        for member in lost {
+            match has_hung_disks {
+                true => self.hang_disk(*member, length),
+                false => self.isolate(*member, length),
+            }
+        }
         self.await_state("a member that has left must return", STAND_IN_MAX, |it| {
             it.world.condition(short).aside().is_none() && it.world.holds_writes(short)
         })?;
         self.require("it must return by a snapshot", snapshots(self) > before)?;
         self.expect_deletes_through(short)?;
+        self.run_for(end.since(self.world.now))?;
         self.resume_writes(paused);
         self.world.count_event("returns by a snapshot in an outage");
         Ok(())

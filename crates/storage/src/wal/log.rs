@@ -130,6 +130,7 @@ pub struct WriteAheadLog {
     held_after: Option<LogIndex>,
     held_bytes_max: u64,
     is_disk_space_low: bool,
+    lacks_inodes: bool,
 
     /// The records buffered for the next WAL write. Either empty or starts with a checksum record.
     group: WalEncoder,
@@ -172,6 +173,7 @@ impl WriteAheadLog {
             held_after: None,
             held_bytes_max,
             is_disk_space_low: false,
+            lacks_inodes: false,
             group: WalEncoder::new(position.crc),
             group_ticket: None,
             group_must_sync: false,
@@ -308,6 +310,11 @@ impl WriteAheadLog {
         if std::mem::replace(&mut self.held_after, index) != index {
             self.schedule_jobs();
         }
+    }
+
+    /// While no file can be created, the current one grows beyond its size, because a rotation would hold up all writes.
+    pub fn set_lacks_inodes(&mut self, lacks_inodes: bool) {
+        self.lacks_inodes = lacks_inodes;
     }
 
     /// Tells the WAL whether disk space is low. While it is, only the files needed for recovery are kept.
@@ -549,7 +556,7 @@ impl WriteAheadLog {
             },
             ticket,
         ));
-        if self.offset >= self.options.file_bytes {
+        if self.offset >= self.options.file_bytes && !self.lacks_inodes {
             self.plan_file_rotation();
         }
     }

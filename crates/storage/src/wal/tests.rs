@@ -490,6 +490,25 @@ fn obsolete_wal_files_are_removed_down_to_retention_limit() {
 }
 
 #[test]
+fn file_grows_beyond_its_size_while_inodes_are_lacking() {
+    let (disk, directory) = (CrashDisk::new(), Path::new("/wal"));
+    let mut wal = WalHarness::create(&disk, 7).unwrap();
+    let first = directory.join(WalFileName::FIRST.to_string());
+    wal.log.set_lacks_inodes(true);
+    while (disk.read_file(&first).len() as u64) < 3 * OPTIONS.file_bytes {
+        wal.append_entries(1, 300);
+        wal.run_all_jobs().unwrap();
+        assert_eq!(wal.counters().rotations, 0);
+    }
+    wal.log.set_lacks_inodes(false);
+    wal.append_entries(1, 300);
+    wal.run_all_jobs().unwrap();
+    assert_eq!(wal.counters().rotations, 1);
+    let entries = read(&disk, directory).unwrap().entries;
+    assert_eq!(entries.len() as u64, wal.log.last_index().0);
+}
+
+#[test]
 fn wal_rotation_truncates_old_file_to_used_length() {
     let disk = CrashDisk::new();
     let mut wal = WalHarness::create(&disk, 7).unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvorum_e2e::cluster::TestCluster;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
 use kvorum_e2e::http;
+use kvorum_e2e::hung_disk::HungDisk;
 use kvorum_e2e::peers::ServerUnderTest::{self, Kvorum, Official371};
 use kvorum_e2e::peers::record_skip;
 use kvorum_e2e::small_disk::SmallDisk;
@@ -282,9 +283,57 @@ fn member_without_any_space_stands_in_after_light_writes() {
     for _ in 0..5 {
         cluster.etcdctl_ok_on(1, &["put", "k", "v"]);
     }
-    wait_for_delete_without_third_member(&mut cluster);
+    wait_for_delete_without(&mut cluster, 2);
 }
 
+#[test]
+fn member_that_has_left_the_log_stands_in_for_a_hung_leader() {
+    check_stand_in_for_hung_disk([Kvorum; 3], 2);
+}
+
+#[test]
+fn member_that_has_left_the_log_stands_in_for_a_hung_follower_of_etcd() {
+    check_stand_in_for_hung_disk([Kvorum, Official371, Kvorum], 1);
+}
+
+/// Guards against a hung member that keeps the leader in office, so that the full one never learns that it is needed.
+fn check_stand_in_for_hung_disk(subjects: [ServerUnderTest; 3], leader: usize) {
+    let Some((cluster, disks)) = start(&subjects, 1) else {
+        return;
+    };
+    cluster.move_leader_to(leader);
+    fill(&disks[0]);
+    wait_for_log(&cluster, 0, ASIDE);
+    cluster.poll_until("the member to leave the log", || {
+        put_megabytes(&cluster, 1, "k", 1).expect("two members have room");
+        let metrics = http::get(cluster.client_port(0), "/metrics").ok()?;
+        metrics.body.contains("left-log").then_some(())
+    });
+    let Some(_hung) = HungDisk::of_process(cluster.pid(2)) else {
+        return;
+    };
+    wait_for_delete(&cluster, 1);
+}
+
+/// Guards against an exit on a full disk. etcd members hold no writes for a full peer.
+#[test]
+fn needed_member_does_not_fill_its_disk_beside_etcd() {
+    for leader in [0, 1] {
+        let Some((mut cluster, disks)) = start(&[Kvorum, Official371, Official371], 1) else {
+            return;
+        };
+        cluster.move_leader_to(leader);
+        cluster.kill(2);
+        fill(&disks[0]);
+        wait_for_put(&cluster, 0, Some(NO_SPACE));
+        put_megabytes(&cluster, 1, "k", 100).expect_err("they do not fit");
+        assert!(disks[0].free_bytes() > 2 << 20, "leader {leader}");
+        disks[0].remove_ballast();
+        wait_for_put(&cluster, 0, None);
+    }
+}
+
+/// The writes exceed its WAL file. The next leader has kept no log for it, and a snapshot would need files.
 #[test]
 fn member_without_inodes_stands_in_after_heavy_writes() {
     let Some((mut cluster, disks)) = start(&[Kvorum; 3], 1) else {
@@ -294,14 +343,20 @@ fn member_without_inodes_stands_in_after_heavy_writes() {
     disks[0].use_up_inodes(0);
     put_megabytes(&cluster, 1, "k", 12).expect("two members have room");
     wait_for_log(&cluster, 0, ASIDE);
-    put_megabytes(&cluster, 1, "k", 6).expect("two members have room");
-    wait_for_delete_without_third_member(&mut cluster);
+    put_megabytes(&cluster, 1, "k", 36).expect("two members have room");
+    compact(&cluster, 1);
+    wait_for_delete_without(&mut cluster, 1);
 }
 
-fn wait_for_delete_without_third_member(cluster: &mut TestCluster) {
-    cluster.terminate(2);
+/// Stops the second or the third member, and deletes through the other one.
+fn wait_for_delete_without(cluster: &mut TestCluster, stopped: usize) {
+    cluster.terminate(stopped);
+    wait_for_delete(cluster, 3 - stopped);
+}
+
+fn wait_for_delete(cluster: &TestCluster, member: usize) {
     cluster.poll_until("a delete", || {
-        let delete = cluster.etcdctl_on(1, &["del", "first", "--command-timeout=2s"]);
+        let delete = cluster.etcdctl_on(member, &["del", "first", "--command-timeout=2s"]);
         (delete.code == Some(0)).then_some(())
     });
 }

@@ -525,9 +525,14 @@ impl Consensus {
         for mut entry in entries {
             // The leader assigns the position, whatever the follower has put there.
             (entry.index, entry.term) = (0, 0);
+            let proposer = proposers.next().unwrap_or(Proposer::NOBODY);
+            if !self.takes_forwarded(&entry) {
+                self.reject_proposal(proposer, RejectReason::TooManyRequests);
+                continue;
+            }
             self.queue_proposal_unless_overloaded(
                 FORWARDED_PENDING_APPLY_ENTRIES_MAX,
-                proposers.next().unwrap_or(Proposer::NOBODY),
+                proposer,
                 entry,
                 None,
             );

@@ -53,6 +53,7 @@ impl Consensus {
             .saved_through()
             .map_or(status.persisted, |it| it.min(status.persisted));
         self.disk.track_apply(self.is_apply_blocked);
+        self.disk.track_substitute(self.shortage.has_substitute());
         match self
             .disk
             .tick(self.now, &status, !self.pending_appends.is_empty())
@@ -78,6 +79,7 @@ impl Consensus {
         let mut other_voters = Vec::from_iter(voters.filter(|id| *id != raft.id).map(MemberId));
         other_voters.sort_unstable();
         let facts = LogFacts {
+            term: raft.term,
             is_leader: self.is_leader(),
             has_leader: raft.leader_id != raft::INVALID_ID,
             is_voter: raft.promotable(),
@@ -178,13 +180,18 @@ impl Consensus {
         let is_new = |it: &&Entry| append.index <= own_last && it.index > own_last;
         let new_entries = append.entries.iter().filter(is_new);
         let last = append.index + append.entries.len() as u64;
-        let cost = |resource| new_entries.map(|it| entry_cost(it, resource)).sum();
+        let cost = |resource| new_entries.clone().map(|it| entry_cost(it, resource)).sum();
         self.shortage
             .takes_append(last, last <= append.commit, cost)
     }
 
+    /// Returns whether this member, as the leader, has the means to store a follower's proposal.
+    pub(super) fn takes_forwarded(&mut self, entry: &Entry) -> bool {
+        (self.shortage).has_room_for(|resource| entry_cost(entry, resource))
+    }
+
     pub(super) fn withhold_responses_if_short(&self, messages: &mut Vec<Message>) {
-        if self.shortage.is_silent() {
+        if self.shortage.is_silent() || self.disk.makes_way() {
             messages.retain(|it| it.msg_type != MessageType::MsgHeartbeatResponse);
         }
         let Some(limit) = self.shortage.acknowledges_through() else {

@@ -10,7 +10,8 @@ fn shortage(spare_bytes: u64, last_resort_bytes: u64) -> Shortage {
         is_acute: true,
         spare_bytes,
         last_resort_bytes,
-        takes_snapshots: true,
+        room_bytes: 1000,
+        has_inodes: true,
     }
 }
 
@@ -109,6 +110,20 @@ fn member_without_margin_takes_the_entry_that_the_quorum_waits_for() {
     assert!(member.rule.has_left_log() && !member.rule.is_silent());
     member.tick(6);
     assert!(member.rule.takes_append(12, false, |_| 101));
+}
+
+/// Guards against an exit on a full disk beside etcd members, which go on writing.
+#[test]
+fn needed_member_takes_no_data_beyond_its_room_but_still_deletes() {
+    let mut rule = ShortageRule::new(10);
+    rule.set_prepared_bytes(700);
+    rule.on_measured(Resource::Disk, Some(shortage(0, 0)));
+    let puts = [11, 12, 13].map(|index| rule.takes_append(index, false, |_| 600));
+    assert_eq!(puts, [true, true, false]);
+    let delete = |resource| u64::from(resource == Resource::Disk) * 600;
+    assert!(rule.takes_append(13, false, delete));
+    rule.on_measured(Resource::Disk, Some(shortage(0, 0)));
+    assert!(rule.takes_append(14, false, |_| 600));
 }
 
 #[test]

@@ -60,7 +60,8 @@ fn lagging_member_near_its_memory_limit_takes_no_backlog() {
         is_acute: false,
         spare_bytes: ENTRY_BYTES as u64 / 2,
         last_resort_bytes: ENTRY_BYTES as u64 / 2,
-        takes_snapshots: true,
+        room_bytes: u64::MAX,
+        has_inodes: true,
     };
     let member = &mut cluster.members[lagging];
     member.input(ConsensusInput::Shortage(Resource::Memory, Some(shortage)));

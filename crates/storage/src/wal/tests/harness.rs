@@ -44,7 +44,7 @@ pub(super) fn test_entry(term: u64, index: u64, data_bytes: usize) -> Entry {
 
 /// A WAL with its pending jobs and its model.
 pub(super) struct WalHarness {
-    log: WriteAheadLog,
+    pub(super) log: WriteAheadLog,
     executor: WalExecutor<CrashDisk>,
     background: BackgroundExecutor<CrashDisk>,
     jobs: VecDeque<WalJob>,
