@@ -23,7 +23,7 @@ use super::judge::{Library, Measure, Measurements};
 /// The prefix of all keys that the load writes.
 pub(super) const PREFIX: &str = "load/";
 /// A call that takes longer is slow. It is less than the shortest election.
-const SLOW_MILLIS: u64 = 700;
+pub(super) const SLOW_MILLIS: u64 = 700;
 /// The calls of one second.
 const CALM_CALLS: usize = 20;
 const START_LIMIT: Duration = Duration::from_secs(120);

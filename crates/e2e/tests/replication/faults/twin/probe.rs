@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_client::TlsOptions;
 use kvorum_e2e::grpc::{RawGrpcConnection, RawGrpcError, block_on};
@@ -13,6 +13,7 @@ use kvorum_proto::etcdserverpb::{
 use prost::Message;
 
 use super::bad_client::{WATCH, watch_request};
+use super::load::SLOW_MILLIS;
 
 /// The measures in seconds count probes.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -100,6 +101,7 @@ fn opens_watch(port: &ClientPort) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     pub(super) writes: bool,
+    is_write_slow: bool,
     pub(super) reads: bool,
     pub(super) watches: bool,
     pub(super) says_healthy: bool,
@@ -109,6 +111,14 @@ pub(super) struct Sample {
 impl Sample {
     pub(super) fn take_in_background(port: ClientPort) -> JoinHandle<Self> {
         thread::spawn(move || Self::take(&port))
+    }
+
+    /// A write that has waited for the end of a fault does not contradict a page that has failed at once.
+    pub(super) fn has_wrong_health(&self) -> bool {
+        match self.says_healthy {
+            true => !self.writes,
+            false => self.writes && !self.is_write_slow,
+        }
     }
 
     fn take(port: &ClientPort) -> Self {
@@ -122,11 +132,14 @@ impl Sample {
                 scope.spawn(move || passes("/health")),
                 scope.spawn(move || passes("/readyz")),
             ];
+            let began = Instant::now();
             let writes = write_value(port, VALUE_BYTES).is_some();
+            let is_write_slow = began.elapsed() > Duration::from_millis(SLOW_MILLIS);
             let [reads, watches, says_healthy, says_ready] =
                 others.map(|it| it.join().expect("a probe does not panic"));
             Self {
                 writes,
+                is_write_slow,
                 reads,
                 watches,
                 says_healthy,

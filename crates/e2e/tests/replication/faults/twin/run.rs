@@ -281,7 +281,7 @@ impl Site {
                 ),
                 (
                     Measure::WrongHealthSeconds,
-                    lasting_seconds(&samples, |it| it.says_healthy != it.writes),
+                    lasting_seconds(&samples, Sample::has_wrong_health),
                 ),
                 (
                     Measure::WrongReadyzSeconds,
