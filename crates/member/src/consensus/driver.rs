@@ -46,7 +46,7 @@ use super::{
     ConsensusInput, ConsensusOutput, Leadership, MESSAGES_IN_FLIGHT_MAX, PeerProgress, Proposal,
     RaftConfig, RaftRole, RaftStatus, SnapshotNumber, convert, raft_logger,
 };
-use crate::condition::Data;
+use crate::condition::{Data, Disk};
 use crate::spare::ReusableVec;
 use committed_changes::CommittedChanges;
 use history::HistoryTracker;
@@ -743,6 +743,10 @@ impl Consensus {
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         if log.applied < self.node.store().trimmed_index() || self.is_held_back_as_copy() {
+            return false;
+        }
+        // With a hung disk it could not store its own vote, and each attempt would spoil the term for a candidate that can.
+        if self.disk.wal_condition() >= Disk::Stalled && !self.is_leader() {
             return false;
         }
         // The peers may have another history until the logs are compared. A sole voter has nobody to compare with.

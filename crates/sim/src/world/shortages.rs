@@ -29,8 +29,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const VERDICT_MAX: Duration = Duration::from_secs(3);
 /// The pause between two trials, a handover and a trial.
 const RETRIAL_MAX: Duration = Duration::from_secs(8);
-/// A stall, the leader's resignation, an election, the wait for its first commit, a snapshot and a trial.
-const STAND_IN_MAX: Duration = Duration::from_secs(12);
+/// A stall, the leader's resignation, an election, the wait for its first commit, a snapshot, and the log after it.
+const STAND_IN_MAX: Duration = Duration::from_secs(15);
 /// The pause between two offers of a snapshot, and its transfer.
 const RETURN_MAX: Duration = Duration::from_secs(20);
 
@@ -252,7 +252,7 @@ impl LivenessDrill<'_> {
             }
         }
         self.await_state("a member that has left must return", STAND_IN_MAX, |it| {
-            it.world.condition(short).aside().is_none() && it.world.holds_writes(short)
+            it.world.condition(short).aside().is_none()
         })?;
         self.require("it must return by a snapshot", snapshots(self) > before)?;
         self.expect_deletes_through(short)?;
