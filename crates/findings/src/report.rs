@@ -86,7 +86,7 @@ impl MemberStatusReport {
     pub fn of(condition: Condition) -> Self {
         Self {
             reported_condition: Some(condition),
-            is_disk_stalled: condition.disk >= Disk::Stalled,
+            is_disk_stalled: condition.is_disk_hung(),
             is_disk_full: condition.space >= Supply::Full,
             is_held_for_memory: condition.holds_writes(Resource::Memory),
             stepped_aside: condition.aside(),

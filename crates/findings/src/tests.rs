@@ -487,6 +487,7 @@ fn reported_condition_gives_the_same_health_everywhere() {
         (sound, Health::Ok),
         (Condition { disk: Disk::Behind, ..sound }, Health::Stalled),
         (Condition { space: Supply::FullButNeeded, ..sound }, Health::FullDisk),
+        (Condition { disk: Disk::OnlyStoring, space: Supply::Full, ..sound }, Health::FullDisk),
         (Condition { space: Supply::PeerNeeded, ..sound }, Health::Ok),
         (Condition { memory: Supply::LeftLog, ..sound }, Health::FullMemory),
     ];

@@ -1,6 +1,6 @@
 //! Checks of disks, network and quota.
 
-use kvorum_member::condition::{Disk, Supply, Trouble};
+use kvorum_member::condition::{Supply, Trouble};
 
 use crate::Severity::{Fail, Warn};
 use crate::finding::{DAY_SECONDS, text};
@@ -121,7 +121,7 @@ pub(super) fn stalled_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Fin
             "The disk of {member} has stalled. It has stepped aside, and serves no clients.",
             "{member} 的磁盘无响应。该成员已暂停服务，不再处理客户端请求。"
         ),
-        _ if member.condition().disk >= Disk::Stalled => text!(
+        _ if member.condition().is_disk_hung() => text!(
             "The disk of {member} has stalled.",
             "{member} 的磁盘无响应。"
         ),
@@ -140,7 +140,7 @@ pub(super) fn slow_writes(cluster: &ClusterFacts) -> Option<Finding> {
     let leader = (cluster.leader_report()).filter(|live| live.slow_for >= SLOW_SECONDS)?;
     let follower = |id| leader.latency.followers.iter().find(|it| it.id == id);
     // A disk that has no sample, and has not stalled, got nothing to write.
-    let disk_latency = |live: &MemberStatusReport| match live.condition().disk >= Disk::Stalled {
+    let disk_latency = |live: &MemberStatusReport| match live.condition().is_disk_hung() {
         true => f32::MAX,
         false => live.latency.disk.unwrap_or(0.0),
     };

@@ -207,11 +207,20 @@ impl Condition {
         !matches!(self.role, Role::Voter | Role::Replica | Role::Removed)
     }
 
+    /// Whether a disk does not respond. Segments that find no space or inodes block apply too, but that has another
+    /// remedy, and a restart would make it worse.
+    pub fn is_disk_hung(self) -> bool {
+        self.disk >= Disk::Stalled
+            && !(self.disk == Disk::OnlyStoring && self.space >= Supply::Full)
+    }
+
     /// Why the member has stepped aside, if it has. It then refuses proposals and linearizable reads.
     pub fn aside(self) -> Option<Trouble> {
         match self {
-            _ if self.disk >= Disk::OnlyStoring => Some(Trouble::HungDisk),
-            _ if self.space >= Supply::Aside => Some(Trouble::FullDisk),
+            _ if self.disk >= Disk::OnlyStoring && self.is_disk_hung() => Some(Trouble::HungDisk),
+            _ if self.disk >= Disk::OnlyStoring || self.space >= Supply::Aside => {
+                Some(Trouble::FullDisk)
+            }
             _ => (self.memory >= Supply::Aside).then_some(Trouble::FullMemory),
         }
     }
@@ -273,7 +282,7 @@ impl Condition {
         Err(match self.aside() {
             _ if self.quorum >= Quorum::Electing => Trouble::NoLeader,
             // A hung disk comes before a shortage, which liveness probes forgive.
-            _ if self.disk >= Disk::Stalled => Trouble::HungDisk,
+            _ if self.is_disk_hung() => Trouble::HungDisk,
             Some(cause) => cause,
             None if self.space != Supply::Enough => Trouble::FullDisk,
             None if self.holds_writes(Resource::Memory) => Trouble::FullMemory,

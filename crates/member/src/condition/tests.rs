@@ -129,12 +129,15 @@ fn every_condition_has_the_effects_of_its_aspects() {
                 "{resource:?}: {it:?}"
             );
         }
+        let is_blocked_by_space = it.disk == Disk::OnlyStoring && it.space >= Supply::Full;
+        let is_hung = it.disk != Disk::Working && !is_blocked_by_space;
+        assert_eq!(it.is_disk_hung(), is_hung, "{it:?}");
+        if is_blocked_by_space {
+            assert_eq!(it.aside(), Some(Trouble::FullDisk), "{it:?}");
+        }
         // A liveness probe forgives a shortage, which therefore must not hide a fault that a restart may cure.
         if matches!(it.health(), Err(Trouble::FullDisk | Trouble::FullMemory)) {
-            assert!(
-                it.disk == Disk::Working && it.quorum < Quorum::Electing,
-                "{it:?}"
-            );
+            assert!(!is_hung && it.quorum < Quorum::Electing, "{it:?}");
         }
     }
 }

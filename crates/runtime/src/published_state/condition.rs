@@ -83,15 +83,15 @@ impl PublishedState {
         if before.has_left_log() && !condition.has_left_log() {
             metrics.snapshot_missing.set(0.0);
         }
-        let is_stalled = condition.disk >= Disk::Stalled;
+        let is_stalled = condition.is_disk_hung();
         metrics.disk_stalled.set(f64::from(is_stalled));
         (metrics.commits_stalled).set(f64::from(condition.quorum == Quorum::Stalled));
-        if is_stalled && before.disk == Disk::Working {
+        if is_stalled && !before.is_disk_hung() {
             warn!(
                 "disk has stalled: a write to the WAL or the data directory does not finish in time (--kvorum-disk-timeout)"
             );
             metrics.disk_stalls.increment();
-        } else if !is_stalled && before.disk != Disk::Working {
+        } else if !is_stalled && before.is_disk_hung() {
             info!("disk works again: the stalled write has finished");
         }
         if condition.aside() == before.aside() {

@@ -3,7 +3,7 @@
 use kvorum_proto::ids::MemberId;
 
 use super::Consensus;
-use crate::condition::{Condition, Quorum, Resource, Role, Supply};
+use crate::condition::{Condition, Quorum, Resource, Role};
 
 /// Election timeouts that an ordinary election may take. Streams that require a leader wait as long for one.
 const ELECTION_TIMEOUTS_MAX: u64 = 3;
@@ -18,7 +18,6 @@ impl Consensus {
     pub(crate) fn condition_with_vote(&self, has_vote: bool) -> Condition {
         let election = ELECTION_TIMEOUTS_MAX * self.config.election_ticks as u64;
         let has_leader = self.leadership.leader != MemberId(0);
-        let space = self.shortage.supply(Resource::Disk, self.config.member);
         Condition {
             role: match self.leader_support.role() {
                 _ if self.is_removed => Role::Removed,
@@ -28,12 +27,8 @@ impl Consensus {
                 None => Role::Learner,
             },
             data: self.data,
-            disk: match space {
-                // Segments that cannot be written block apply too. That is no hung disk, and a restart would not cure it.
-                Supply::Aside | Supply::LeftLog => self.disk.wal_condition(),
-                _ => self.disk.condition(),
-            },
-            space,
+            disk: self.disk.condition(),
+            space: self.shortage.supply(Resource::Disk, self.config.member),
             memory: self.shortage.supply(Resource::Memory, self.config.member),
             quorum: match self.leader_lost_at {
                 _ if has_leader && self.disk.are_commits_stalled() => Quorum::Stalled,
