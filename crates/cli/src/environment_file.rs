@@ -195,7 +195,13 @@ fn take_value(rest: &mut &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::{find_ineffective, parse, variables};
+    use super::{find_ineffective, parse, read, variables};
+
+    #[test]
+    fn endless_file_is_refused() {
+        let error = read("/dev/zero").unwrap_err();
+        assert_eq!(error.to_string(), "it is larger than 8 MiB");
+    }
 
     #[test]
     fn comment_that_systemd_joins_to_the_value_is_a_mistake() {

@@ -92,6 +92,7 @@ fn receive_from(
             url,
             index = offer.index,
             bytes = offer.bytes,
+            compressed = download.is_compressed(),
             "receiving a peer's state"
         );
         while let Some(chunk) = runtime.block_on(download.next_chunk()) {

@@ -90,6 +90,10 @@ impl StateDownload {
         opened.map_err(io::Error::from)?
     }
 
+    pub(crate) fn is_compressed(&self) -> bool {
+        self.blocks.is_some()
+    }
+
     /// Also returns `None` if the transfer breaks off or has a damaged block, which the stream's decoder then reports.
     pub(crate) async fn next_chunk(&mut self) -> Option<Bytes> {
         loop {

@@ -251,6 +251,7 @@ fn three_repairs_a_day_need_only_one_peer() {
     cluster.restart(VICTIM);
     wait_for_failure(&mut cluster, read_value);
     cluster.restart(VICTIM);
+    assert!(cluster.wait_for_log_line(VICTIM, r#""compressed":true"#, TIMEOUT));
     let page = http::get(cluster.client_port(VICTIM), "/metrics").expect("a page");
     assert!(
         http::parse_metric_samples(&page.body)[r#"kvorum_repair_last_timestamp_seconds{cause="damage"}"#]
