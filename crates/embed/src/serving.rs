@@ -233,6 +233,8 @@ fn open_and_serve(
             biased;
             () = threads.failed() => Ok(None),
             served = serving => served,
+            // This thread has loaded the index, and no other can return that memory once the keys are gone.
+            never = kvorum_threads::free_memory::release_periodically() => never,
         }
     });
     // The state is gone after the stop, so an orderly one looks at the WAL file too.

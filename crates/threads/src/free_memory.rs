@@ -49,6 +49,15 @@ pub fn recv<T>(channel: &Receiver<T>) -> Option<T> {
     }
 }
 
+/// For a thread that waits in `block_on`, which a runtime does not count among its parked workers. It never returns.
+pub async fn release_periodically() -> ! {
+    loop {
+        release_if_due();
+        // Nothing signals that another thread has freed this one's memory.
+        tokio::time::sleep(IDLE_INTERVAL).await;
+    }
+}
+
 /// Wakes the workers of the current runtime now and then, so that they release their memory when they park again.
 pub async fn wake_workers_periodically() {
     let workers = tokio::runtime::Handle::current().metrics().num_workers();

@@ -119,6 +119,33 @@ fn member_with_less_memory_steps_aside_until_the_store_has_shrunk() {
     cluster.wait_for_equal_hashes();
 }
 
+/// Guards against a member that stays aside for good, because the index that its start has loaded is never returned.
+#[test]
+fn memory_that_the_start_has_filled_is_returned() {
+    // The limit brings checkpoints, without which the core thread would build the index from the log.
+    let flags = ["--unsafe-no-fsync", "--kvorum-memory-limit=160MiB"];
+    let Some(mut cluster) = TestCluster::start(&[Kvorum], &flags) else {
+        return;
+    };
+    let new_bytes = anonymous_bytes(cluster.pid(0));
+    block_on(async {
+        let client = connect(&cluster, 0).await;
+        for batch in 0..30 {
+            let keys = (0..100).map(|number| format!("/{batch}/{number:x<10000}"));
+            put_all(&client, keys, 0, 0).await.expect("the keys fit");
+        }
+    });
+    cluster.restart(0);
+    assert!(anonymous_bytes(cluster.pid(0)) > new_bytes + 30 * MIB);
+    cluster.etcdctl_ok(&["del", "--prefix", "/"]);
+    cluster.put("k", "v");
+    let revision = cluster.endpoint_status(0).expect("a status").revision;
+    cluster.etcdctl_ok(&["compaction", "--physical", &revision.to_string()]);
+    cluster.poll_until("the memory to be returned", || {
+        (anonymous_bytes(cluster.pid(0)) < new_bytes + 20 * MIB).then_some(())
+    });
+}
+
 #[test]
 fn transaction_that_copies_many_large_values_is_refused() {
     let Some((_guard, cluster)) = start(&[]) else {
