@@ -204,6 +204,8 @@ const CASES: &[Case] = &[
     (|c| { live(c, 1).stepped_aside = Some(Trouble::FullDisk); live(c, 0).silences.insert(id(1), 9.0); },
         "Fail The disk of m1 is full: it has stepped aside, and serves no clients."),
     (|c| { live(c, 1).stepped_aside = Some(Trouble::FullDisk); silence(c, 2, 9.0); },
+        "Fail The disk of m1 is full: it has stepped aside, and serves no clients. Fail m2 is unreachable."),
+    (|c| { live(c, 1).reported_condition = Some(Condition { space: Supply::LeftLog, ..Condition::default() }); silence(c, 2, 9.0); },
         "Fail No quorum: 1 of 3 voters take part, 2 needed. Requests fail. Fail The disk of m1 is full: it has stepped aside, and serves no clients. Fail m2 is unreachable."),
     (|c| live(c, 1).is_disk_full = true, "Fail The disk of m1 is full: it refuses writes that add data."),
     (|c| cut(c, &[(1, 2), (2, 1)]), "Fail m1 cannot reach m2. Fail m2 cannot reach m1."),
@@ -569,6 +571,15 @@ fn alarm_is_not_called_stale_while_a_member_that_is_aside_is_full() {
     let advice = advice(&cluster);
     assert!(advice.contains("the disk of m1 is still full"), "{advice}");
     assert!(!advice.contains("alarm disarm"), "{advice}");
+}
+
+#[test]
+fn space_to_free_includes_what_the_member_has_missed() {
+    let mut cluster = healthy_cluster();
+    fill_disk(&mut cluster, 1, f64::from(100 << 20));
+    assert!(advice(&cluster).contains("free 100 mib"));
+    live(&mut cluster, 0).space.in_use = f64::from(40 << 20);
+    assert!(advice(&cluster).contains("free 180 mib"));
 }
 
 #[test]

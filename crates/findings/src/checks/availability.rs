@@ -19,10 +19,10 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         cluster.reached_voters(),
         cluster.quorum(),
     );
-    // One that can stand in does so within seconds.
+    // One that still follows the log stands in as soon as a write waits for it.
     let aside = cluster
         .voters()
-        .filter(|it| !it.condition().acknowledges_entries());
+        .filter(|it| !it.condition().can_store_entries());
     let working = reached.saturating_sub(aside.count());
     if reached >= needed && working < needed {
         let summary = text!(

@@ -88,7 +88,7 @@ pub(super) fn is_disk_full(member: &MemberFacts) -> bool {
     member.condition().space >= Supply::Full
 }
 
-pub(super) fn full_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+pub(super) fn full_disk(cluster: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
     let summary = match member.stepped_aside() {
         Some(Trouble::FullDisk) => text!(
             "The disk of {member} is full: it has stepped aside, and serves no clients.",
@@ -101,7 +101,17 @@ pub(super) fn full_disk(_: &ClusterFacts, member: &MemberFacts) -> Option<Findin
         _ => return None,
     };
     let for_snapshot = member.upkeep().map_or(0.0, |it| it.snapshot_missing_bytes);
-    let missing = (member.live.as_ref()?.space.disk_missing.max(for_snapshot) / MIB).ceil();
+    let space = &member.live.as_ref()?.space;
+    let reports = cluster.members.iter().filter_map(|it| it.live.as_ref());
+    let missed_bytes = reports
+        .map(|it| it.space.in_use - space.in_use)
+        .fold(0.0, f64::max);
+    // What it has missed goes into its WAL and into segments, and would fill it again. Without a figure it lacks inodes.
+    let for_log = match space.disk_missing > 0.0 {
+        true => space.disk_missing + 2.0 * missed_bytes,
+        false => 0.0,
+    };
+    let missing = (for_log.max(for_snapshot) / MIB).ceil();
     let remedy = match missing > 0.0 {
         true => text!(
             "Free {missing} MiB on that disk, or enlarge the volume. It then continues by itself.",

@@ -235,6 +235,11 @@ impl Condition {
         self.disk != Disk::Bypassed && self.space.max(self.memory) < Supply::Aside
     }
 
+    /// Whether it does, or would within seconds if an entry waited for it.
+    pub fn can_store_entries(self) -> bool {
+        self.disk != Disk::Bypassed && self.space.max(self.memory) < Supply::LeftLog
+    }
+
     /// Whether the member ends the watches of its clients, because they would fall behind unnoticed.
     pub fn ends_watches(self) -> bool {
         self.aside().is_some() || self.role == Role::SuspendedReplica

@@ -13,7 +13,7 @@ use super::*;
 /// | `h` | holds writes for this resource, unless the member is aside |
 /// | `w` | ends watches |
 /// | `v`, `V` | diverts clients unless the quorum is lost; even then |
-/// | `s` | acknowledges no entries |
+/// | `s`, `S` | acknowledges no entries; cannot store them either |
 /// | `u` | is unhealthy; `h` is too |
 /// | `n` | does not ask for the leadership |
 type Rows<T, const N: usize> = [(T, &'static str); N];
@@ -37,7 +37,7 @@ const DISKS: Rows<Disk, 5> = [
     (Disk::Stalled, "un"),
     (Disk::Behind, "un"),
     (Disk::OnlyStoring, "alwvun"),
-    (Disk::Bypassed, "alswvun"),
+    (Disk::Bypassed, "alsSwvun"),
 ];
 const SPACE: Rows<Supply, 6> = [
     (Supply::Enough, ""),
@@ -45,7 +45,7 @@ const SPACE: Rows<Supply, 6> = [
     (Supply::Full, "u"),
     (Supply::FullButNeeded, "hu"),
     (Supply::Aside, "aswvun"),
-    (Supply::LeftLog, "alswvun"),
+    (Supply::LeftLog, "alsSwvun"),
 ];
 /// Memory is full for a moment after any burst, and writes then wait instead of failing.
 const MEMORY: Rows<Supply, 6> = [
@@ -110,6 +110,7 @@ fn every_condition_has_the_effects_of_its_aspects() {
             ("aside", it.aside().is_some(), has('a')),
             ("left log", it.has_left_log(), has('l')),
             ("acknowledges", !it.acknowledges_entries(), has('s')),
+            ("stores", !it.can_store_entries(), has('S')),
             ("watches", it.ends_watches(), has('w')),
             ("diverts", it.diverts_clients(), diverts),
             ("health", it.health().is_err(), has('u')),
