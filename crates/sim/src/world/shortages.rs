@@ -238,7 +238,10 @@ impl LivenessDrill<'_> {
         self.await_state("a member must keep within its margin", RETURN_MAX, |it| {
             it.world.condition(short).has_left_log()
         })?;
-        self.run_for(SECOND)?;
+        // With so short a lag the next leader still has the log, and sends a snapshot only by choice.
+        self.await_state("the others must go on", VERDICT_MAX, |it| {
+            it.revision(it.leader_now()) > it.revision(short) + 1
+        })?;
         let snapshots = |it: &Self| {
             let process = it.world.nodes[short].process.as_ref();
             process.map_or(0, |it| it.snapshots_taken)
