@@ -8,7 +8,7 @@ use super::judge::{Difference, Verdict, overall};
 use super::results::Results;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/manual/compared.md");
-/// The idle time of each run behind the page. A build leaves that much only if it runs under `nice`.
+/// The idle time of each run behind the page. It leaves room for one other cell, but not for a build.
 pub(super) const IDLE_PERCENT_MIN: u64 = 15;
 const BETTER: &str = "better";
 const EQUAL: &str = "equal";
@@ -72,8 +72,7 @@ impl CpuTicks {
         let fields = text.split_whitespace().skip(1).take(8);
         let ticks = Vec::from_iter(fields.flat_map(str::parse::<u64>));
         Self {
-            // Work under `nice` takes little more than what the members leave.
-            idle: ticks[1] + ticks[3],
+            idle: ticks[3],
             all: ticks.iter().sum(),
         }
     }
