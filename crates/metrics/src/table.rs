@@ -216,7 +216,7 @@ metrics! {
     disk_full: Gauge => "kvorum_disk_full", "1 while this member lacks the disk space or inodes for more data.";
     disk_refusals: Counter => "kvorum_disk_refusals_total", "Attempts to write the WAL, a segment or a received snapshot that failed for lack of disk space.";
     disk_reserve: Gauge => "kvorum_disk_reserve_bytes", "Disk space reserved for recovering from a full disk; 0 while released.";
-    disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout, or nothing could be applied for six times as long.";
+    disk_stalled: Gauge => "kvorum_disk_stalled", "1 while a WAL write has been running for twice --kvorum-disk-timeout, or nothing could be applied for six times as long, unless a full disk explains that.";
     disk_stalls: Counter => "kvorum_disk_stalls_total", "Times that kvorum_disk_stalled has become 1.";
     stepped_aside: Gauge["cause"] => "kvorum_stepped_aside", "1 while this member refuses clients and falls behind, because its disk is hung or full, or its memory is full.";
     heartbeat_round_trip: Histogram["To"] in BUCKETS_FROM_100_US => "kvorum_heartbeat_round_trip_seconds", "Time from sending a heartbeat until the follower responds; sampled on the leader.";
