@@ -47,7 +47,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "kvorum-snapshot",
-        &["kvorum-proto", "kvorum-storage", "kvorum-member"],
+        &[
+            "kvorum-proto",
+            "kvorum-storage",
+            "kvorum-mvcc",
+            "kvorum-member",
+        ],
     ),
     ("kvorum-logging", &["kvorum-go"]),
     (
@@ -363,6 +368,8 @@ const ALLOWED_EXTERNAL: &[(&str, &[&str])] = &[
         &[
             "bytes",
             "crc32c",
+            // Only `key_map` uses it, whose results do not depend on its random order.
+            "hashbrown",
             "memmap2",
             "prost",
             "thiserror",

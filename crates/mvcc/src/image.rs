@@ -164,15 +164,7 @@ impl Store {
     }
 
     /// Derives the index and the sizes from the segments, as they are after a compaction at `compacted` (-1 for none).
-    ///
-    /// # Errors
-    ///
-    /// [`SegmentDamage`] if a key table is corrupt.
-    ///
-    /// # Panics
-    ///
-    /// If a record is not in a written segment.
-    pub fn load_index(&mut self, compacted: i64) -> Result<(), SegmentDamage> {
+    fn load_index(&mut self, compacted: i64) -> Result<(), SegmentDamage> {
         let view = &mut self.view;
         let written = view.log.runs().map(|run| match run {
             RunRecords::File(segment) => Segment::clone(&segment),

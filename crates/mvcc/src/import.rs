@@ -1,23 +1,24 @@
 //! Imports the records of an etcd database file.
 //!
-//! They come in revision order, in which each insert into the index waits for several cache misses. Most of them are
-//! older than the last compaction, so those are only written to segments, and then indexed in key order as at a restart.
-//! That also leaves out what etcd's compaction had yet to remove. The others are indexed in groups, whose cache misses
-//! overlap. Nobody reads a run during an import, so it is packed at once and never becomes a tree.
+//! They come in revision order, which is that of the segments, so each goes straight into its frame. The result is a
+//! checkpoint: segments, and the [`StoreImage`] that lists them. Whoever needs a store opens that as at a restart, which
+//! builds the index in key order and leaves out what etcd's compaction had yet to remove. `snapshot restore` needs none.
+//!
+//! A frame tells how much a compaction past it frees, and the image how much is in use. Both follow from each key's
+//! previous record, which a [`KeyMap`] remembers.
 
+use bytes::Bytes;
 use kvorum_proto::ids::LeaseId;
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentBuilder, SegmentId};
 use thiserror::Error;
 
 use crate::btree::KeyRef;
-use crate::record_arena::RecordArena;
-use crate::record_log::RecordLogEntry;
+use crate::record::{put_parts, segment_entry, tombstone_parts};
+use crate::size::{RECORD_OVERHEAD_BYTES, bytes_freed_past};
 use crate::store::Store;
-use crate::{KvRecord, PREFETCH_KEYS_MAX, PairRef, Revision};
-
-/// A batch ends at this many records or bytes, so that it stays in the CPU's cache. Tiny in tests, so that runs have
-/// several.
-const BATCH_RECORDS_MAX: usize = if cfg!(test) { 3 } else { 1024 };
-const BATCH_BYTES_MAX: usize = 128 << 10;
+use crate::{
+    DbSize, KeyMap, KvRecord, PairRef, REVISION_FIRST, Revision, SegmentEncoder, StoreImage,
+};
 
 /// Reasons a record cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -40,32 +41,57 @@ pub enum RecordImportError {
     },
 }
 
-/// Fills an empty store with the records of a database file.
+/// Turns the records of a database file into a checkpoint.
 #[derive(Debug)]
 pub struct StoreImporter {
-    store: Store,
-    /// The newest records. They count in the size of the active run, but are in neither the log nor the index yet.
-    batch: Vec<RecordLogEntry>,
-    batch_bytes: usize,
+    /// A run ends with the first revision that gives it this many bytes, or this many records.
+    run_limits: (u64, u64),
+    /// The run that is being filled, with its number of records.
+    run: Option<(SegmentBuilder, u64)>,
+    /// Its last segment is that of `run`.
+    image: StoreImage,
+    /// The newest record of each key, if a later one may free it.
+    previous: KeyMap<PreviousRecord>,
     last: Option<Revision>,
+    encoded: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PreviousRecord {
+    stored_bytes: u32,
+    is_tombstone: bool,
+}
+
+impl PreviousRecord {
+    fn quota_bytes(self) -> u64 {
+        u64::from(self.stored_bytes) + RECORD_OVERHEAD_BYTES
+    }
 }
 
 impl StoreImporter {
-    /// Starts with an empty `store`, for a file that was compacted at `compacted` (-1 for never). Records up to there
-    /// bypass the index. After the last of them, the caller must [seal](Self::seal) and write the run, and call
-    /// [`Store::load_index`].
-    pub fn new(mut store: Store, compacted: i64) -> Self {
-        store.view.compacted = compacted;
+    /// Starts on a file that was compacted at `compacted` (-1 for never). `run_limits` are the bytes and the records at
+    /// which a segment ends.
+    pub fn new(compacted: i64, first_segment: SegmentId, run_limits: (u64, u64)) -> Self {
         Self {
-            store,
-            batch: Vec::new(),
-            batch_bytes: 0,
+            run_limits,
+            run: None,
+            image: StoreImage {
+                current_revision: REVISION_FIRST,
+                compact_revision: compacted,
+                sizes: DbSize::default(),
+                hashes: Vec::new(),
+                segments: Vec::new(),
+                segment_hashes: Vec::new(),
+                block_hashes: Bytes::new(),
+                next_segment: first_segment,
+            },
+            previous: KeyMap::default(),
             last: None,
+            encoded: Vec::new(),
         }
     }
 
-    /// Adds the next record, like [`Store::import_record`]. Full runs are sealed, so the caller must run the store's
-    /// jobs.
+    /// Adds the next record. If that begins a segment, it returns the one before, for the caller to write.
     ///
     /// # Errors
     ///
@@ -75,73 +101,88 @@ impl StoreImporter {
         at: Revision,
         is_tombstone: bool,
         pair: &PairRef<'_>,
-    ) -> Result<(), RecordImportError> {
-        let record = encode_record(
-            self.last,
-            (at, is_tombstone),
-            pair,
-            &mut self.store.record_arena,
-        )?;
+    ) -> Result<Option<SegmentEncoder>, RecordImportError> {
+        check_record(self.last, (at, is_tombstone), pair)?;
+        let finished = self.should_end_run_before(at).then(|| self.end_run());
         self.last = Some(at);
-        if at.main > self.store.view.current {
-            if self.store.segments.is_active_run_full() {
-                self.seal();
-            }
-            self.store.view.current = at.main;
+        self.encoded.clear();
+        let append = |parts: &[&[u8]]| {
+            parts
+                .iter()
+                .for_each(|it| self.encoded.extend_from_slice(it))
+        };
+        match is_tombstone {
+            true => tombstone_parts(pair.key, at.main, append),
+            false => put_parts(KeyRef::from_slice(pair.key), pair, append),
         }
-        let bytes = record.encoded().len();
-        (self.store.segments).add_record_to_active_run_size(&record.change_meta(), bytes);
-        // No later compaction asks what a record frees that bypasses the index.
-        self.batch.push(RecordLogEntry {
-            record,
-            frees_bytes: 0,
+        let mut entry = segment_entry(at, &self.encoded, 0);
+        let record = PreviousRecord {
+            stored_bytes: entry.stored_bytes,
+            is_tombstone,
+        };
+        let (compacted, in_use) = (
+            self.image.compact_revision,
+            &mut self.image.sizes.in_use_bytes,
+        );
+        // Watchers may still ask for a delete at the compacted revision, so that counts until the next compaction.
+        let is_kept = !is_tombstone || at.main >= compacted;
+        let may_be_freed = !is_tombstone || at.main == compacted;
+        let previous = self.previous.set(pair.key, may_be_freed.then_some(record));
+        *in_use += u64::from(is_kept) * record.quota_bytes();
+        if at.main <= compacted {
+            *in_use -= previous.map_or(0, PreviousRecord::quota_bytes);
+        } else {
+            let size = |it: PreviousRecord| (it.quota_bytes(), it.is_tombstone);
+            entry.frees_bytes = bytes_freed_past(size(record), previous.map(size));
+        }
+        let (builder, records) = self.run.get_or_insert_with(|| {
+            let id = self.image.next_segment;
+            self.image.segments.push(id);
+            self.image.next_segment = SegmentId(id.0 + 1);
+            let mut builder = SegmentBuilder::new(id);
+            // The last revision overfills a run.
+            builder.reserve_frames(self.run_limits.0.min(HISTORY_SEGMENT_BYTES) as usize / 8 * 9);
+            (builder, 0)
         });
-        self.batch_bytes += bytes;
-        if self.batch.len() == BATCH_RECORDS_MAX || self.batch_bytes >= BATCH_BYTES_MAX {
-            self.append_batch();
-        }
-        Ok(())
+        builder.push(&entry);
+        *records += 1;
+        Ok(finished.flatten())
     }
 
-    /// Seals all records so far.
-    pub fn seal(&mut self) {
-        self.append_batch();
-        self.store.seal_active_run();
+    /// Returns the last segment, and the image that lists all. `compacted` is the revision of [`Self::new`], or a lower
+    /// one that is still above all puts and deletes.
+    pub fn finish(mut self, compacted: i64) -> (Option<SegmentEncoder>, StoreImage) {
+        let (finished, last) = (self.end_run(), self.last.unwrap_or_default());
+        let mut image = self.image;
+        assert!(
+            compacted == image.compact_revision
+                || (last.main..image.compact_revision).contains(&compacted),
+            "an import must end with a compaction that keeps the same records"
+        );
+        image.compact_revision = compacted;
+        image.current_revision = REVISION_FIRST.max(last.main).max(compacted);
+        image.sizes.total_bytes = image.sizes.in_use_bytes;
+        (finished, image)
     }
 
-    /// The store, for its jobs. It lacks the records that are not sealed yet.
-    pub fn store_mut(&mut self) -> &mut Store {
-        &mut self.store
+    /// Compacted records get segments of their own, whose hashes a later compaction can keep.
+    fn should_end_run_before(&self, next: Revision) -> bool {
+        let (Some((builder, records)), Some(last)) = (&self.run, self.last) else {
+            return false;
+        };
+        let (bytes_max, records_max) = self.run_limits;
+        next.main > last.main
+            && (builder.file_bytes_before_tables() >= bytes_max
+                || *records >= records_max
+                || (last.main..next.main).contains(&self.image.compact_revision))
     }
 
-    /// Seals the last records, and returns the store.
-    pub fn finish(mut self) -> Store {
-        self.seal();
-        self.store
-    }
-
-    fn append_batch(&mut self) {
-        let store = &mut self.store;
-        let is_old = |it: &RecordLogEntry| it.record.mod_revision().main <= store.view.compacted;
-        let old = self.batch.partition_point(is_old);
-        for group in self.batch[old..].chunks_mut(PREFETCH_KEYS_MAX) {
-            let paths = store.prefetch(&Vec::from_iter(group.iter().map(|it| it.record.key())));
-            for (
-                RecordLogEntry {
-                    record,
-                    frees_bytes,
-                },
-                path,
-            ) in group.iter_mut().zip(paths)
-            {
-                store.expect_key_at(path);
-                *frees_bytes = store.append_to_index(record.key(), |_, _| record.clone()).1;
-            }
-        }
-        store.expect_key_at(None);
-        store.view.log.append_packed(&Vec::from_iter(&self.batch));
-        self.batch.clear();
-        self.batch_bytes = 0;
+    fn end_run(&mut self) -> Option<SegmentEncoder> {
+        let (builder, _) = self.run.take()?;
+        Some(SegmentEncoder::from_builder(
+            *self.image.segments.last()?,
+            builder,
+        ))
     }
 }
 
@@ -160,13 +201,22 @@ impl Store {
         is_tombstone: bool,
         pair: impl Into<PairRef<'a>>,
     ) -> Result<(), RecordImportError> {
-        let last = self.view.log.last_revision();
-        let record = encode_record(
-            last,
-            (at, is_tombstone),
-            &pair.into(),
-            &mut self.record_arena,
-        )?;
+        let pair = pair.into();
+        check_record(self.view.log.last_revision(), (at, is_tombstone), &pair)?;
+        let arena = &mut self.record_arena;
+        let record = match is_tombstone {
+            true => KvRecord::tombstone(pair.key, at, arena),
+            false if pair.key.is_empty() => KvRecord::revision_bump(at),
+            false => KvRecord::new_put(
+                KeyRef::from_slice(pair.key),
+                pair.value,
+                LeaseId(pair.lease),
+                pair.create_revision,
+                at,
+                pair.version,
+                arena,
+            ),
+        };
         if at.main > self.view.current {
             self.seal_if_full();
             self.view.current = at.main;
@@ -177,12 +227,11 @@ impl Store {
 }
 
 /// Checks the record that follows the one at `last`.
-fn encode_record(
+fn check_record(
     last: Option<Revision>,
     (at, is_tombstone): (Revision, bool),
     pair: &PairRef<'_>,
-    arena: &mut RecordArena,
-) -> Result<KvRecord, RecordImportError> {
+) -> Result<(), RecordImportError> {
     if let Some(last) = last.filter(|last| *last >= at) {
         return Err(RecordImportError::OutOfOrder { found: at, last });
     }
@@ -191,24 +240,13 @@ fn encode_record(
         return malformed("the record's main or sub revision is out of range");
     }
     match is_tombstone {
-        false if *pair == PairRef::default() => Ok(KvRecord::revision_bump(at)),
+        false if *pair == PairRef::default() => Ok(()),
         _ if pair.key.is_empty() => malformed("the record's key is empty"),
-        true => Ok(KvRecord::tombstone(pair.key, at, arena)),
+        true => Ok(()),
         false if pair.mod_revision != at.main => {
             malformed("mod_revision does not match the record's revision")
         }
         false if pair.version <= 0 => malformed("key version is not positive"),
-        false => {
-            let (key, lease) = (KeyRef::from_slice(pair.key), LeaseId(pair.lease));
-            Ok(KvRecord::new_put(
-                key,
-                pair.value,
-                lease,
-                pair.create_revision,
-                at,
-                pair.version,
-                arena,
-            ))
-        }
+        false => Ok(()),
     }
 }

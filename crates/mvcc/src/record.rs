@@ -19,7 +19,7 @@ use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
 
 use crate::btree::KeyRef;
 use crate::record_arena::RecordArena;
-use crate::{ChangeMeta, Revision};
+use crate::{ChangeMeta, PairRef, Revision};
 
 /// Field numbers of `mvccpb.KeyValue`.
 pub(crate) mod field {
@@ -110,23 +110,15 @@ impl KvRecord {
             version > 0,
             "a key-value record that is not a tombstone must have a positive version"
         );
-        let before_key = key_prefix(key.len());
-        let mut before_value = FieldBuffer::default();
-        before_value.put_nonzero_varint(field::CREATE_REVISION, create_revision as u64);
-        before_value.put_nonzero_varint(field::MOD_REVISION, mod_revision.main as u64);
-        before_value.put_nonzero_varint(field::VERSION, version as u64);
-        before_value.put_nonzero_length_prefix(field::VALUE, value.len());
-        let mut after_value = FieldBuffer::default();
-        after_value.put_nonzero_varint(field::LEASE, lease.0 as u64);
-        let [key_start, key_end] = key.parts();
-        let encoded = arena.concat(&[
-            &before_key,
-            key_start,
-            key_end,
-            &before_value,
+        let pair = PairRef {
+            key: &[],
+            create_revision,
+            mod_revision: mod_revision.main,
+            version,
             value,
-            &after_value,
-        ]);
+            lease: lease.0,
+        };
+        let encoded = put_parts(key, &pair, |parts| arena.concat(parts));
         KvRecord {
             encoded,
             mod_revision,
@@ -136,9 +128,7 @@ impl KvRecord {
     }
 
     pub(crate) fn tombstone(key: &[u8], mod_revision: Revision, arena: &mut RecordArena) -> Self {
-        let mut after_key = FieldBuffer::default();
-        after_key.put_nonzero_varint(field::MOD_REVISION, mod_revision.main as u64);
-        let encoded = arena.concat(&[&key_prefix(key.len()), key, &after_key]);
+        let encoded = tombstone_parts(key, mod_revision.main, |parts| arena.concat(parts));
         KvRecord {
             encoded,
             mod_revision,
@@ -352,6 +342,40 @@ impl fmt::Debug for KvRecord {
         }
         Ok(())
     }
+}
+
+/// Hands the encoding of a put to `join`. The key of `pair` is ignored, because the index has keys in two parts.
+#[inline]
+pub(crate) fn put_parts<T>(
+    key: KeyRef<'_>,
+    pair: &PairRef<'_>,
+    join: impl FnOnce(&[&[u8]]) -> T,
+) -> T {
+    let before_key = key_prefix(key.len());
+    let mut before_value = FieldBuffer::default();
+    before_value.put_nonzero_varint(field::CREATE_REVISION, pair.create_revision as u64);
+    before_value.put_nonzero_varint(field::MOD_REVISION, pair.mod_revision as u64);
+    before_value.put_nonzero_varint(field::VERSION, pair.version as u64);
+    before_value.put_nonzero_length_prefix(field::VALUE, pair.value.len());
+    let mut after_value = FieldBuffer::default();
+    after_value.put_nonzero_varint(field::LEASE, pair.lease as u64);
+    let [key_start, key_end] = key.parts();
+    join(&[
+        &before_key,
+        key_start,
+        key_end,
+        &before_value,
+        pair.value,
+        &after_value,
+    ])
+}
+
+/// Hands the encoding of a delete to `join`.
+#[inline]
+pub(crate) fn tombstone_parts<T>(key: &[u8], revision: i64, join: impl FnOnce(&[&[u8]]) -> T) -> T {
+    let mut after_key = FieldBuffer::default();
+    after_key.put_nonzero_varint(field::MOD_REVISION, revision as u64);
+    join(&[&key_prefix(key.len()), key, &after_key])
 }
 
 /// Describes a valid [`KvRecord::encoded`] to a segment's encoder.

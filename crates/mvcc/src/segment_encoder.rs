@@ -30,7 +30,7 @@ enum SegmentSource {
     PackedRun(Box<PackedRunEncoder>),
     /// Merges the live records of several existing segments.
     Merge(Box<LiveRecordMerge>),
-    /// Copies an existing segment file under a new ID.
+    /// Copies a finished segment file, which may have had another ID.
     File {
         /// Verifies the segment first, so that corruption does not spread.
         scrub: Option<Box<SegmentScrubber>>,
@@ -79,6 +79,12 @@ impl SegmentEncoder {
                 builder: None,
             }),
         };
+        SegmentEncoder { id, source }
+    }
+
+    pub(crate) fn from_builder(id: SegmentId, mut builder: SegmentBuilder) -> Self {
+        let parts = [builder.take_chunk(), Bytes::new(), builder.finish()];
+        let source = SegmentSource::File { scrub: None, parts };
         SegmentEncoder { id, source }
     }
 

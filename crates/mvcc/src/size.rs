@@ -12,6 +12,16 @@ pub const STORE_BASE_BYTES: u64 = 20 * 1024;
 /// Overhead that each record adds to the logical database size, for its revision and index entry.
 pub const RECORD_OVERHEAD_BYTES: u64 = 80;
 
+/// What a compaction past a record frees: the put before it and, if it is a tombstone, the record itself. Each change is
+/// given by its size in the quota, and by whether it is a tombstone.
+pub(crate) fn bytes_freed_past(
+    (bytes, is_tombstone): (u64, bool),
+    previous: Option<(u64, bool)>,
+) -> u64 {
+    let previous_put = previous.filter(|(_, is_tombstone)| !is_tombstone);
+    previous_put.map_or(0, |(bytes, _)| bytes) + u64::from(is_tombstone) * bytes
+}
+
 /// Logical size of the store, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DbSize {

@@ -22,7 +22,7 @@ use crate::compaction_pass::{CompactionPass, CompactionStage};
 use crate::index::AppendedChange;
 use crate::record_arena::RecordArena;
 use crate::segment_tracker::{LiveDataSize, SegmentTracker};
-use crate::size::STORE_BASE_BYTES;
+use crate::size::{STORE_BASE_BYTES, bytes_freed_past};
 use crate::{ChangeMeta, KeyEvent, KvRecord, StoreCounters, View};
 
 /// The multi-version store of one member.
@@ -94,8 +94,17 @@ impl Store {
         key: &[u8],
         make_record: impl FnOnce(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
     ) -> KvRecord {
-        let (AppendedChange { record, change, .. }, frees_bytes) =
-            self.append_to_index(key, make_record);
+        let (view, arena) = (&mut self.view, &mut self.record_arena);
+        let AppendedChange {
+            record,
+            change,
+            previous,
+        } = view
+            .index
+            .append_change(key, |previous| make_record(previous, arena));
+        let size = |it: ChangeMeta| (it.quota_bytes(), it.is_tombstone());
+        let frees_bytes = bytes_freed_past(size(change), previous.map(size));
+        view.sizes.grow(change.quota_bytes());
         // A run is sealed only between revisions, so a large one overfills it.
         if self.segments.is_active_run_full() {
             self.view.log.pack_active_run(&record);
@@ -104,28 +113,6 @@ impl Store {
             .add_record_to_active_run_size(&change, record.encoded().len());
         self.view.log.append(record.clone(), frees_bytes);
         record
-    }
-
-    /// The first half of [`Store::append_record`]. Also returns the bytes that a compaction past the record will free.
-    #[inline]
-    pub(crate) fn append_to_index(
-        &mut self,
-        key: &[u8],
-        make_record: impl FnOnce(Option<ChangeMeta>, &mut RecordArena) -> KvRecord,
-    ) -> (AppendedChange, u64) {
-        let (view, arena) = (&mut self.view, &mut self.record_arena);
-        let appended = view
-            .index
-            .append_change(key, |previous| make_record(previous, arena));
-        // Compacting past this record frees the previous put and, if it is a tombstone, the record itself.
-        let mut frees_bytes = (appended.previous)
-            .filter(|previous| !previous.is_tombstone())
-            .map_or(0, |previous| previous.quota_bytes());
-        if appended.change.is_tombstone() {
-            frees_bytes += appended.change.quota_bytes();
-        }
-        view.sizes.grow(appended.change.quota_bytes());
-        (appended, frees_bytes)
     }
 
     /// Panics if an invariant is violated or a segment is corrupt. Reads everything, so it is meant for tests

@@ -7,11 +7,10 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use kvorum_member::backend::import::{BackendImportError, KeyBucketReader};
 use kvorum_member::official::MARKER_FIRST_LINE;
+use kvorum_mvcc::KeyMap;
 use kvorum_proto::progress::Progress;
 use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::vfs::{OpenMode, OsVfs};
-
-use crate::key_map::KeyMap;
 
 /// Database sizes are multiples of this, so a file's length shows whether a checksum is appended.
 const SECTOR_BYTES: u64 = 512;

@@ -1,7 +1,6 @@
 //! The file of `snapshot save`: etcd's database, followed by its SHA-256.
 
 mod check;
-mod key_map;
 mod version;
 mod write;
 
@@ -9,6 +8,5 @@ pub use check::{
     CheckError, Checksum, check_format, newest_revision, read_keys, verify_checksum,
     verify_while_reading,
 };
-pub use key_map::KeyMap;
 pub use version::FileVersion;
 pub use write::{save, write};

@@ -8,8 +8,7 @@ use kvorum_cli::{CommandError, OutputFormat, ParsedArgs};
 use kvorum_member::backend::import::{
     BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
 };
-use kvorum_mvcc::{BufferedCrc, HashKv};
-use kvorum_snapshot::KeyMap;
+use kvorum_mvcc::{BufferedCrc, HashKv, KeyMap};
 use kvorum_storage::bolt::{BoltReader, ReadAt, schema};
 
 use crate::files;

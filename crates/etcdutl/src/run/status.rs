@@ -4,8 +4,8 @@
 
 use kvorum_cli::{CommandError, OutputFormat, ParsedArgs, input};
 use kvorum_member::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
-use kvorum_mvcc::BufferedCrc;
-use kvorum_snapshot::{CheckError, KeyMap};
+use kvorum_mvcc::{BufferedCrc, KeyMap};
+use kvorum_snapshot::CheckError;
 use kvorum_storage::bolt::{BoltReader, ReadAt, schema};
 
 use crate::files;

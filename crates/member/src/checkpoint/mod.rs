@@ -23,6 +23,7 @@
 mod body;
 mod executor;
 pub mod fuzzing;
+mod import;
 mod machine;
 mod offline;
 mod open;
@@ -37,8 +38,8 @@ pub use offline::{OfflineState, ReplayError};
 pub use open::{LoadedCheckpoint, OpenError, OpenedCheckpoint, open, preload_checkpoint};
 pub use receive::{ReceiveError, import_snapshot, persist_snapshot};
 
+pub(crate) use import::{ImportError, ImportOptions, ImportedDatabase};
 pub(crate) use machine::Checkpointer;
-pub(crate) use offline::{ImportError, ImportOptions};
 #[cfg(test)]
 pub(crate) use open::decode_checkpoint;
 pub(crate) use open::{

@@ -1,28 +1,25 @@
-//! Builds a state outside a running core: from etcd's database, from log entries, or both.
+//! Applies log entries outside a running core, to a checkpoint, a backup's base or an imported database.
 //!
-//! Every conversion goes through [`OfflineState`]. It owns the state, and writes each run as a segment as soon as it is
+//! Every replay goes through [`OfflineState`]. It owns the state, and writes each run as a segment as soon as it is
 //! sealed. So it needs the key index and one run, however large the database and however long the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvorum_mvcc::{PairRef, RecordImportError, Revision, Store, StoreImporter, StoreJob};
+use kvorum_mvcc::Store;
 use kvorum_proto::progress::Progress;
 use kvorum_proto::raftpb::Entry;
-use kvorum_storage::bolt::{BoltReader, ReadAt};
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, ListedSegment, Manifest};
-use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentId};
+use kvorum_storage::segment::HISTORY_SEGMENT_BYTES;
 use kvorum_storage::vfs::Vfs;
 use kvorum_v2_store::LegacyStore;
 
 use super::executor::{StateJob, StateJobDone, StateJobExecutor};
 use super::seal::capture_checkpoint;
-use crate::apply::{AppliedEntry, Apply, ApplyEffect, ApplyInput, LocalIdentity};
-use crate::backend::import::{BackendImportError, BackendMetadata, KeyBucketReader};
-use crate::disk_space::{self, NoSpaceForSnapshot};
+use crate::apply::{AppliedEntry, Apply, ApplyEffect, ApplyInput};
 
 /// A run of small records takes several times their size; see [`kvorum_mvcc::RUN_RECORD_BYTES`].
-const RUN_RECORDS_MAX: u64 = 50_000;
+pub(super) const RUN_RECORDS_MAX: u64 = 50_000;
 /// Entries per call to apply. Small batches stay in the CPU's cache.
 const BATCH_ENTRIES: usize = 512;
 const COMPACTION_STEP_RECORDS: usize = 10_000;
@@ -38,40 +35,6 @@ pub enum ReplayError {
     Entry(String),
 }
 
-/// Reasons a database cannot be imported.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ImportError {
-    #[error(transparent)]
-    State(#[from] CheckpointFileError),
-    #[error(transparent)]
-    File(#[from] BackendImportError),
-    #[error(transparent)]
-    History(#[from] RecordImportError),
-    #[error(transparent)]
-    NoSpace(#[from] NoSpaceForSnapshot),
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ImportOptions {
-    pub(crate) first_segment: SegmentId,
-    pub(crate) run_bytes: u64,
-    /// Raises the revision by this much and compacts everything below; 0 to disable.
-    pub(crate) bump_revision: i64,
-    /// Whether each segment has to leave disk space and disk time for a running member.
-    pub(crate) is_member_running: bool,
-}
-
-impl Default for ImportOptions {
-    fn default() -> Self {
-        Self {
-            first_segment: SegmentId(1),
-            run_bytes: HISTORY_SEGMENT_BYTES,
-            bump_revision: 0,
-            is_member_running: false,
-        }
-    }
-}
-
 /// A state that moves its values to segment files as it grows.
 #[derive(Debug)]
 pub struct OfflineState<V> {
@@ -82,55 +45,16 @@ pub struct OfflineState<V> {
 impl<V: Vfs> OfflineState<V> {
     /// Continues from `apply`, and writes new segments into `directory`.
     pub fn new(mut apply: Apply, directory: CheckpointDir<V>) -> Self {
-        limit_runs(apply.store_mut(), HISTORY_SEGMENT_BYTES);
+        apply
+            .store_mut()
+            .set_flush_threshold_bytes(HISTORY_SEGMENT_BYTES);
+        apply
+            .store_mut()
+            .set_flush_threshold_records(RUN_RECORDS_MAX);
         apply.set_slices_end_at_sealed_runs(true);
         let mut executor = StateJobExecutor::new(directory);
         executor.is_offline = true;
         Self { apply, executor }
-    }
-
-    /// Imports the key history of `file`, whose other buckets are in `imported`. Also returns the number of records.
-    pub(crate) fn import<S: ReadAt>(
-        directory: CheckpointDir<V>,
-        (file, imported): (&BoltReader<S>, BackendMetadata),
-        local: LocalIdentity,
-        options: ImportOptions,
-    ) -> Result<(Self, u64), ImportError> {
-        // A bump compacts all records, and only the last one tells at which revision.
-        let mut compacted = imported.compact_revision();
-        let is_bumped = options.bump_revision > 0;
-        let old_max = if is_bumped { i64::MAX } else { compacted };
-        let mut store = Store::new();
-        limit_runs(&mut store, options.run_bytes);
-        store.set_min_segment_id(options.first_segment);
-        let mut importer = StoreImporter::new(store, old_max);
-        let mut segments = ImportedSegments::new(directory.clone(), options);
-        let mut reader = KeyBucketReader::new(file, "Importing the database")?;
-        let (mut count, mut last, mut next) = (0, 0, reader.next()?);
-        while let Some(record) = next.filter(|it| it.revision.main <= old_max) {
-            importer.push(record.revision, record.is_tombstone, &record.pair)?;
-            segments.write_sealed_runs(importer.store_mut())?;
-            (count, last) = (count + 1, record.revision.main);
-            next = reader.next()?;
-        }
-        if is_bumped {
-            last = last.saturating_add(options.bump_revision);
-            importer.push(Revision::start_of(last), false, &PairRef::default())?;
-            compacted = compacted.max(last);
-        }
-        importer.seal();
-        segments.write_sealed_runs(importer.store_mut())?;
-        let loaded = importer.store_mut().load_index(compacted);
-        loaded.map_err(|damage| directory.damaged_segment_error(damage))?;
-        while let Some(record) = next {
-            importer.push(record.revision, record.is_tombstone, &record.pair)?;
-            segments.write_sealed_runs(importer.store_mut())?;
-            (count, next) = (count + 1, reader.next()?);
-        }
-        let mut store = importer.finish();
-        segments.write_sealed_runs(&mut store)?;
-        let apply = Apply::restore(local, imported, store, segments.finish()?);
-        Ok((Self::new(apply, directory), count))
     }
 
     /// Applies the next entries, and finishes their compactions. Returns their results if the state records them; see
@@ -176,62 +100,6 @@ impl<V: Vfs> OfflineState<V> {
     }
 }
 
-/// The segments of an import. The disk writes each of them while the next run is filled. A running member syncs them at
-/// once instead, because it must learn of a full disk from the sync, and not from a file that reads back damaged.
-struct ImportedSegments<V> {
-    executor: StateJobExecutor<V>,
-    options: ImportOptions,
-    /// Only the last one may be unsynced.
-    files: Vec<ListedSegment>,
-}
-
-impl<V: Vfs> ImportedSegments<V> {
-    fn new(directory: CheckpointDir<V>, options: ImportOptions) -> Self {
-        let mut executor = StateJobExecutor::new(directory);
-        executor.is_offline = !options.is_member_running;
-        Self {
-            executor,
-            options,
-            files: Vec::new(),
-        }
-    }
-
-    fn write_sealed_runs(&mut self, store: &mut Store) -> Result<(), ImportError> {
-        if self.options.is_member_running && store.has_jobs() {
-            let run_bytes = self.options.run_bytes;
-            let stored_bytes = self.files.len() as u64 * run_bytes;
-            let space = self.executor.directory().disk_space()?;
-            disk_space::check_space_for_snapshot(space, stored_bytes, run_bytes)?;
-            self.files.extend(write_sealed_runs(&self.executor, store)?);
-        }
-        while let Some(job) = store.take_job() {
-            let StoreJob::Write(encoder) = job else {
-                unreachable!("an import merges no segments, so it has none to remove");
-            };
-            self.sync_last()?;
-            let id = encoder.id();
-            let segment = self.executor.write_segment_unsynced(encoder)?;
-            self.files
-                .extend(segment.as_ref().map(ListedSegment::from_segment));
-            store.on_segment_written(id, segment);
-        }
-        Ok(())
-    }
-
-    fn sync_last(&self) -> Result<(), CheckpointFileError> {
-        (self.files.last()).map_or(Ok(()), |it| self.executor.directory().sync_segment(it.id))
-    }
-
-    /// Makes the files and their names durable.
-    fn finish(self) -> Result<Vec<ListedSegment>, CheckpointFileError> {
-        if !self.options.is_member_running && !self.files.is_empty() {
-            self.sync_last()?;
-            self.executor.directory().sync_directory()?;
-        }
-        Ok(self.files)
-    }
-}
-
 /// Writes the rest of the history as segments, and returns the manifest of a checkpoint.
 pub(super) fn write_all_segments<V: Vfs>(
     executor: &StateJobExecutor<V>,
@@ -254,11 +122,6 @@ pub(super) fn write_all_segments<V: Vfs>(
         segments: sealed.segments.iter().map(listed).collect(),
         body: sealed.body,
     })
-}
-
-fn limit_runs(store: &mut Store, run_bytes: u64) {
-    store.set_flush_threshold_bytes(run_bytes);
-    store.set_flush_threshold_records(RUN_RECORDS_MAX);
 }
 
 /// Does what the core would do with the pending work of `apply`. Returns the recorded entries.
@@ -316,7 +179,8 @@ mod tests {
     use kvorum_storage::vfs::OsVfs;
     use prost::Message as _;
 
-    use super::{Apply, CheckpointDir, Entry, LocalIdentity, OfflineState};
+    use super::{Apply, CheckpointDir, Entry, OfflineState};
+    use crate::apply::LocalIdentity;
 
     /// Guards against a restore that is silent while one entry compacts a large store.
     #[test]

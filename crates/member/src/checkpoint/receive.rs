@@ -10,7 +10,8 @@ use kvorum_storage::segment::SegmentId;
 use kvorum_storage::vfs::Vfs;
 
 use super::executor::StateJobExecutor;
-use super::offline::{ImportError, ImportOptions, OfflineState, ReplayError, write_all_segments};
+use super::import::{ImportError, ImportOptions, ImportedDatabase};
+use super::offline::{ReplayError, write_all_segments};
 use super::stream::SnapshotStreamError;
 use crate::apply::{Apply, LocalIdentity};
 use crate::backend::import::{BackendImportError, BackendMetadata};
@@ -110,13 +111,14 @@ pub fn import_snapshot<V: Vfs, S: ReadAt>(
         is_member_running: true,
     };
     let directory = executor.directory();
-    let result = OfflineState::import(directory.clone(), (&reader, imported), local, options);
+    let result = ImportedDatabase::import(directory.clone(), (&reader, imported), options);
+    let result = result.and_then(|database| Ok(database.into_state(local)?));
     let result = result.map_err(ReceiveError::from);
     // After a fatal error the disk's contents are unknown, and the next start removes the leftovers.
     if matches!(&result, Err(error) if !error.is_fatal_disk_error()) {
         directory.remove_segments(snapshot_segment_ids(index))?;
     }
-    Ok(Some(result?.0.into_state()))
+    Ok(Some(result?.into_state()))
 }
 
 /// Whether a snapshot at `index` is newer than the current checkpoint.

@@ -9,11 +9,10 @@ use kvorum_storage::vfs::{OpenMode, Vfs};
 use kvorum_storage::wal::RecoveredRaftState;
 
 use super::{ConversionError, DATABASE, exists, snap};
-use crate::apply::LocalIdentity;
 use crate::backend::import::{
     BackendImportError, BackendMetadata, ImportedRecord, KeyBucketReader,
 };
-use crate::checkpoint::{ImportError, ImportOptions, OfflineState};
+use crate::checkpoint::{ImportError, ImportOptions, ImportedDatabase};
 use crate::cluster::{SERVER_VERSION, Version};
 use crate::legacy_v2::has_v2_store;
 
@@ -121,20 +120,19 @@ impl<F: kvorum_storage::vfs::VfsFile> EtcdDatabase<F> {
         Ok(self.imported.current_revision(last))
     }
 
-    /// Streams the key history into segments in `directory`, and returns the state and its record count. A positive
-    /// `bump_revision` raises the revision and compacts everything below.
+    /// Streams the key history into segments in `directory`. A positive `bump_revision`
+    /// raises the revision and compacts everything below.
     pub(super) fn import<V: Vfs>(
         self,
         directory: CheckpointDir<V>,
-        local: LocalIdentity,
         bump_revision: i64,
-    ) -> Result<(OfflineState<V>, u64), ConversionError> {
+    ) -> Result<ImportedDatabase<V>, ConversionError> {
         let options = ImportOptions {
             bump_revision,
             ..ImportOptions::default()
         };
         let (file, database) = (self.path, (&self.reader, self.imported));
-        OfflineState::import(directory, database, local, options).map_err(|error| match error {
+        ImportedDatabase::import(directory, database, options).map_err(|error| match error {
             ImportError::State(error) => error.into(),
             ImportError::File(error) => ConversionError::Database { file, error },
             ImportError::History(error) => ConversionError::History { file, error },

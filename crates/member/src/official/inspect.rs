@@ -55,7 +55,10 @@ pub fn read_stopped_keys<V: Vfs>(
             if planned.entries.is_empty() {
                 return Ok(StoppedKeys::Database(file));
             }
-            let (state, _) = planned.database.import(scratch, OFFLINE_IDENTITY, 0)?;
+            let state = planned
+                .database
+                .import(scratch, 0)?
+                .into_state(OFFLINE_IDENTITY)?;
             (state, planned.entries, file)
         }
         None if has_own_state(vfs, member)? => return Ok(StoppedKeys::OwnState),

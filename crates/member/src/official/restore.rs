@@ -149,14 +149,10 @@ fn write_staging_dirs<V: Vfs>(
     database.imported.applied = LogIndex(membership.members().count() as u64);
     database.imported.term = TERM;
     database.imported.cluster.membership = membership;
-    let (path, local) = (database.path.clone(), offline_identity(config.local_id));
     recreate_directory(vfs, &state)?;
-    let (mut restored, _) =
-        database.import(files.state_directory(), local, config.bump_revision)?;
-    let failed = ConversionError::wrap_replay_error(&path);
-    restored.write_checkpoint().map_err(failed)?;
+    let imported = database.import(files.state_directory(), config.bump_revision)?;
+    let record = imported.into_checkpoint(offline_identity(config.local_id))?;
     write_format_file(vfs, &state)?;
-    let record = restored.into_state().snapshot_record();
 
     let owner = WalMetadata {
         node: config.local_id,

@@ -153,7 +153,8 @@ fn write_staged_checkpoint<V: Vfs>(
     let (file, version) = (database.path.clone(), database.version);
     let applied = database.imported.applied;
     let directory = CheckpointDir::new(vfs.clone(), new.clone());
-    let (mut state, changes) = database.import(directory, local, 0)?;
+    let imported = database.import(directory, 0)?;
+    let (changes, mut state) = (imported.records, imported.into_state(local)?);
     // The v2 store already contains these log entries, so replay them against an empty placeholder.
     let legacy_v2 = state.state().cluster().legacy_v2.clone();
     state.set_legacy_v2(legacy_v2.as_ref().map(|_| Default::default()));

@@ -30,16 +30,6 @@ impl InMemoryRecords {
         self.tree.insert(&entry.record.mod_revision(), entry);
     }
 
-    pub(super) fn append_packed(&mut self, entries: &[&RecordLogEntry]) {
-        if !entries.is_empty() {
-            let is_large =
-                |it: &&RecordLogEntry| are_many(it.record.mod_revision().sub, &it.record);
-            let packed = self.pack();
-            packed.has_large_revision |= entries.iter().any(is_large);
-            packed.extend(entries);
-        }
-    }
-
     /// Shrinks the records if the revision of `next` has many, for keys of its length. Afterwards, none may be removed.
     pub(super) fn pack_if_worthwhile(&mut self, next: &KvRecord) {
         // Such a run is slow to sort, so an ordinary transaction at the end of a run must not cause one.

@@ -69,11 +69,6 @@ impl RecordLog {
         });
     }
 
-    /// Appends records that ascend from the last one. The run must then be sealed before a record is removed.
-    pub(crate) fn append_packed(&mut self, entries: &[&RecordLogEntry]) {
-        self.active.append_packed(entries);
-    }
-
     /// Shrinks the active run, which must then be sealed before a record is removed.
     pub(crate) fn pack_active_run(&mut self, next: &KvRecord) {
         self.active.pack_if_worthwhile(next);

@@ -5,10 +5,11 @@ use bytes::Bytes;
 use kvorum_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
+use kvorum_storage::segment::SegmentId;
 use proptest::prelude::*;
 use prost::Message;
 
-use super::disk::FakeSegmentDisk;
+use super::disk::{FakeSegmentDisk, encode_segment};
 use super::model::{ModelChange, StoreModel};
 use crate::range::{PendingRange, RangePage, RangePageIter};
 use crate::{
@@ -548,36 +549,35 @@ impl StoreHarness {
         let removed_below = model.compacted * removed_percent / 100;
         let file = model.changes.iter();
         let file = file.filter(|it| it.main >= removed_below || model.rows.contains(it));
-        let (old, new): (Vec<_>, Vec<_>) = file.partition(|it| it.main <= model.compacted);
-        let import = |importer: &mut StoreImporter, changes: Vec<&ModelChange>| {
-            for &ModelChange {
-                main,
-                sub,
-                ref value,
-                ref stored,
-                ..
-            } in changes
-            {
-                let pair = PairRef::decode(stored).expect("valid protobuf");
-                let taken = importer.push(Revision { main, sub }, value.is_none(), &pair);
-                taken.expect("our own records are valid");
-            }
-        };
+        let mut importer = StoreImporter::new(
+            model.compacted,
+            SegmentId(1),
+            (self.segment_bytes, u64::MAX),
+        );
+        let mut segments = Vec::new();
+        for &ModelChange {
+            main,
+            sub,
+            ref value,
+            ref stored,
+            ..
+        } in file
+        {
+            let pair = PairRef::decode(stored).expect("valid protobuf");
+            let taken = importer.push(Revision { main, sub }, value.is_none(), &pair);
+            segments.extend(taken.expect("our own records are valid"));
+        }
+        let (last, image) = importer.finish(model.compacted);
         *disk = FakeSegmentDisk::default();
-        let mut importer = StoreImporter::new(Store::new(), model.compacted);
-        importer
-            .store_mut()
-            .set_flush_threshold_bytes(self.segment_bytes);
-        import(&mut importer, old);
-        importer.seal();
-        assert_eq!(importer.store_mut().view.index.totals.changes, 0);
-        disk.run_all_jobs(importer.store_mut());
-        importer
-            .store_mut()
-            .load_index(model.compacted)
-            .expect("undamaged");
-        import(&mut importer, new);
-        *store = importer.finish();
+        for segment in segments.into_iter().chain(last) {
+            disk.files.insert(
+                segment.id(),
+                encode_segment(segment).expect("a run has a record"),
+            );
+        }
+        disk.durable = Some(image);
+        *store = disk.crash_and_restore();
+        store.set_flush_threshold_bytes(self.segment_bytes);
         model.hashes.clear();
         self.begin_checkpoint();
         self.disk.run_all_jobs(&mut self.store);

@@ -38,6 +38,11 @@ impl SegmentBuilder {
         }
     }
 
+    /// Allocates room for this many bytes of frames, for a caller that takes them all at once.
+    pub fn reserve_frames(&mut self, bytes: usize) {
+        self.frames.reserve(bytes);
+    }
+
     /// Appends the next change to the segment.
     ///
     /// # Panics

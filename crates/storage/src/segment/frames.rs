@@ -30,6 +30,10 @@ impl SegmentFrames {
         }
     }
 
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        self.buffer.reserve(bytes);
+    }
+
     /// Appends the next change to the segment.
     ///
     /// # Panics
