@@ -6,7 +6,7 @@
 
 mod search;
 
-use kvorum_mvcc::{StoreReadError, View};
+use kvorum_mvcc::{Revision, StoreReadError, View};
 use kvorum_proto::kvorumpb::{Change, HistoryRequest, HistoryResponse};
 
 use self::search::{Found, IndexSearch, LogSearch};
@@ -25,6 +25,8 @@ pub struct HistoryScan {
     view: View,
     limit: usize,
     keys_only: bool,
+    /// Set if the page lists the keys of one revision: the range, and the position of the first change to read.
+    events: Option<(KeyInterval, Revision)>,
     index: IndexSearch,
     log: LogSearch,
     turn_keys: u64,
@@ -50,6 +52,15 @@ impl HistoryScan {
             view,
             limit,
             keys_only: request.keys_only,
+            events: request.events_from.map(|sub| {
+                (
+                    range.clone(),
+                    Revision {
+                        main: up_to,
+                        sub: sub.max(0),
+                    },
+                )
+            }),
             index: IndexSearch::new(range.clone(), up_to, limit),
             log: LogSearch::new(range, up_to, limit),
             turn_keys: 1,
@@ -64,6 +75,9 @@ impl HistoryScan {
         &mut self,
         mut is_step_over: impl FnMut() -> bool,
     ) -> Result<Option<HistoryResponse>, StoreReadError> {
+        if let Some((range, start)) = &self.events {
+            return self.read_events(range, *start).map(Some);
+        }
         while !is_step_over() {
             if self.index.advance(&self.view, self.turn_keys) {
                 return self.read_page(&self.index.found).map(Some);
@@ -74,6 +88,32 @@ impl HistoryScan {
             self.turn_keys = (2 * self.turn_keys).min(TURN_KEYS_MAX);
         }
         Ok(None)
+    }
+
+    /// A revision is in one piece in the log, so a page takes no search.
+    fn read_events(
+        &self,
+        range: &KeyInterval,
+        start: Revision,
+    ) -> Result<HistoryResponse, StoreReadError> {
+        let (mut page, interval, mut bytes) = (HistoryResponse::default(), range.interval(), 0);
+        for kept in self.view.kept_changes_from(start) {
+            let (record, change) = kept?;
+            if change.mod_revision().main > start.main {
+                break;
+            }
+            if bytes >= PAGE_BYTES_MAX {
+                page.next_event = change.mod_revision().sub;
+                break;
+            }
+            bytes += change.quota_bytes();
+            if interval.contains(record.key()) {
+                let mut event = record.to_key_value();
+                event.value.clear();
+                page.events.push(event);
+            }
+        }
+        Ok(page)
     }
 
     fn read_page(&self, found: &Found) -> Result<HistoryResponse, StoreReadError> {

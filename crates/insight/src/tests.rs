@@ -9,6 +9,7 @@ use kvorum_mvcc::{Interval, KvRecord, RECORD_OVERHEAD_BYTES, STORE_BASE_BYTES, S
 use kvorum_proto::folders::{Folders, UsageTally};
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::kvorumpb::{HistoryRequest, UsageRequest, UsageRow};
+use kvorum_proto::mvccpb::KeyValue;
 use kvorum_proto::prefix_end;
 
 use crate::{HistoryScan, KeyInterval, KeySpanSet, usage_step};
@@ -142,6 +143,66 @@ fn history_pages_list_each_kept_revision_once() {
         }
         assert_eq!(listed, Vec::from_iter(expected));
     });
+}
+
+/// Also returns the number of pages.
+fn list_events(view: &View, prefix: &Bytes, revision: i64) -> (Vec<KeyValue>, usize) {
+    let mut request = HistoryRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        revision,
+        events_from: Some(0),
+        ..HistoryRequest::default()
+    };
+    let (mut events, mut pages) = (Vec::new(), 0);
+    while request.events_from.is_some() {
+        let mut scan = HistoryScan::new(view.clone(), &request).unwrap();
+        let page = scan.step(|| false).unwrap().unwrap();
+        assert!(page.changes.is_empty());
+        events.extend(page.events);
+        request.events_from = Some(page.next_event).filter(|it| *it > 0);
+        pages += 1;
+    }
+    (events, pages)
+}
+
+#[test]
+fn events_of_a_revision_are_its_kept_changes_in_the_range() {
+    for_random_stores(|view, records, random| {
+        let (prefix, revision) = (
+            random_key(random, 1),
+            random.i64(1..=view.current_revision()),
+        );
+        let expected = records
+            .iter()
+            .filter(|it| it.mod_revision().main == revision && it.key().starts_with(&prefix))
+            .map(|it| KeyValue {
+                value: Bytes::new(),
+                ..it.to_key_value()
+            });
+        assert_eq!(
+            list_events(view, &prefix, revision).0,
+            Vec::from_iter(expected)
+        );
+    });
+}
+
+#[test]
+fn events_of_a_large_revision_come_once_in_bounded_pages() {
+    let mut store = Store::new();
+    let mut txn = store.begin();
+    let keys =
+        Vec::from_iter((0..50).map(|it| format!("/{}/{it}", if it < 25 { "a" } else { "b" })));
+    for key in &keys {
+        _ = txn.put(key.as_bytes(), &vec![7; 100_000], LeaseId(0));
+    }
+    drop(txn.finish());
+    let (events, pages) = list_events(&store.view(), &"/b/".into(), 2);
+    assert_eq!(
+        Vec::from_iter(events.into_iter().map(|it| it.key)),
+        keys[25..]
+    );
+    assert_eq!(pages, 5);
 }
 
 #[test]

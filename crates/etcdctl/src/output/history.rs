@@ -4,7 +4,7 @@ use bytes::Bytes;
 use chrono::{DateTime, Local};
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_cli::{CommandError, print_text};
-use kvorum_kubernetes::{Root, Secrets, Stored, decode};
+use kvorum_kubernetes::{Root, Secrets, Stored, decode_outline};
 use kvorum_proto::kvorumpb::{Author, Change};
 use kvorum_proto::mvccpb::KeyValue;
 
@@ -108,10 +108,14 @@ impl HistoryPrinter {
                 || Root::of_prefix(row.key()).locate(row.key()).is_some())
     }
 
+    pub(crate) fn lists_objects(&self) -> bool {
+        self.layout == Layout::Objects
+    }
+
     pub(crate) fn needs_previous(&self, pair: &KeyValue) -> bool {
         pair.version > 1
             && !self.keys.hex
-            && matches!(decode(&pair.value, 0), Ok(Stored::Object(_)))
+            && matches!(decode_outline(&pair.value), Ok(Stored::Object(_)))
     }
 
     /// Keeps what will be printed of a row's value, and drops the rest.

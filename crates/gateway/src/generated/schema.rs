@@ -587,6 +587,7 @@ static KVORUMPB_HISTORYREQUEST: Message = Message(&[
     Field { number: 3, name: "revision", json_name: "revision", kind: Kind::Int64, label: Label::Single },
     Field { number: 4, name: "limit", json_name: "limit", kind: Kind::Uint32, label: Label::Single },
     Field { number: 5, name: "keys_only", json_name: "keysOnly", kind: Kind::Bool, label: Label::Single },
+    Field { number: 6, name: "events_from", json_name: "eventsFrom", kind: Kind::Int64, label: Label::Optional },
 ]);
 
 static KVORUMPB_HISTORYRESPONSE: Message = Message(&[
@@ -594,6 +595,8 @@ static KVORUMPB_HISTORYRESPONSE: Message = Message(&[
     Field { number: 2, name: "changes", json_name: "changes", kind: Kind::Message(&KVORUMPB_CHANGE), label: Label::Repeated },
     Field { number: 3, name: "next_revision", json_name: "nextRevision", kind: Kind::Int64, label: Label::Single },
     Field { number: 4, name: "compact_revision", json_name: "compactRevision", kind: Kind::Int64, label: Label::Single },
+    Field { number: 5, name: "events", json_name: "events", kind: Kind::Message(&MVCCPB_KEYVALUE), label: Label::Repeated },
+    Field { number: 6, name: "next_event", json_name: "nextEvent", kind: Kind::Int64, label: Label::Single },
 ]);
 
 static KVORUMPB_PREFIXQUOTA: Message = Message(&[

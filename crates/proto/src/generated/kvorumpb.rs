@@ -97,6 +97,10 @@ pub struct HistoryRequest {
     /// Leave out the values.
     #[prost(bool, tag = "5")]
     pub keys_only: bool,
+    /// Asks for `events` instead of `changes`: each key that exactly `revision` has changed in the range. The value is 0 for
+    /// the first page, and `next_event` for the others.
+    #[prost(int64, optional, tag = "6")]
+    pub events_from: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryResponse {
@@ -111,6 +115,12 @@ pub struct HistoryResponse {
     /// Before this revision, only the versions that were still current at it are listed; 0 = never compacted.
     #[prost(int64, tag = "4")]
     pub compact_revision: i64,
+    /// As in watch events, but without values. A page may be empty although another follows.
+    #[prost(message, repeated, tag = "5")]
+    pub events: ::prost::alloc::vec::Vec<super::mvccpb::KeyValue>,
+    /// The `events_from` of the next page; 0 after the last.
+    #[prost(int64, tag = "6")]
+    pub next_event: i64,
 }
 /// What one revision did in the requested range.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,6 +10,8 @@ use tokio::task::JoinSet;
 use crate::failure::from_client_error;
 use crate::settings::GlobalSettings;
 
+const UNIMPLEMENTED: Code = Code(12);
+
 /// Connections in the making.
 pub(super) struct Connections(JoinSet<Result<Client, Error>>);
 
@@ -169,8 +171,17 @@ async fn member_list(settings: &GlobalSettings) -> Result<MemberListResponse, Co
     client.member_list(false).await.map_err(from_client_error)
 }
 
+/// For a member that has answered another question than the one that it was asked.
+pub(super) fn unimplemented_error() -> Error {
+    let message = "the member does not know this request".to_owned();
+    kvorum_client::Status {
+        code: UNIMPLEMENTED,
+        message,
+    }
+    .into()
+}
+
 pub(super) fn is_unimplemented(error: &Error) -> bool {
-    const UNIMPLEMENTED: Code = Code(12);
     error
         .status()
         .is_some_and(|status| status.code == UNIMPLEMENTED)

@@ -3,12 +3,12 @@
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kvorum_client::{Client, Error, KeyRange};
 use kvorum_proto::kvorumpb::{Author, Change, HistoryRequest, HistoryResponse};
+use kvorum_proto::mvccpb::KeyValue;
 
 use super::filter::Filter;
 use super::question::{NewestRows, Question, change_of};
-use super::revision_keys::RevisionKeys;
 use crate::output::history::{History, Layout, Row};
-use crate::run::insight::members::Connections;
+use crate::run::insight::members::{Connections, unimplemented_error};
 use crate::run::insight::times::warn_of_other_clock;
 
 /// A namespace has about a hundred ranges. This many are asked for at once.
@@ -100,6 +100,7 @@ async fn ask_for_page(
         revision,
         limit,
         keys_only: true,
+        events_from: None,
     };
     ask_member(client, &request).await
 }
@@ -120,31 +121,37 @@ async fn add_each_key(
     (range, change): (KeyRange, Change),
     rows: &mut NewestRows,
 ) -> Result<(), Error> {
-    let (revision, mut added) = (change.revision, 0);
-    let ask = async |range| {
-        let newest = ask_for_page(client, range, revision, 1)
-            .await?
-            .changes
-            .pop();
-        Ok::<_, Error>(newest.filter(|it| it.revision == revision))
-    };
-    let mut keys = RevisionKeys::new(range, change);
-    while let Some(change) = keys.next(&ask).await? {
-        let Some(pair) = change.kv.clone() else { break };
+    let mut add = |pair: KeyValue| {
         if question.accepts(&pair.key, pair.version == 0) {
-            added += 1;
-            // The last row that fits counts the keys after it.
-            if added == question.limit {
-                rows.add(change.into());
-                break;
-            }
             rows.add(Row::from(Change {
-                author: change.author,
+                author: change.author.clone(),
                 ..change_of(pair)
             }));
         }
+    };
+    if change.puts + change.deletes == 1 {
+        change.kv.clone().into_iter().for_each(add);
+        return Ok(());
     }
-    Ok(())
+    let mut request = HistoryRequest {
+        key: range.key,
+        range_end: range.range_end,
+        revision: change.revision,
+        events_from: Some(0),
+        ..HistoryRequest::default()
+    };
+    loop {
+        let page = ask_member(client, &request).await?;
+        // A member that ignores the field must not pass for one without such keys.
+        if !page.changes.is_empty() {
+            return Err(unimplemented_error());
+        }
+        page.events.into_iter().for_each(&mut add);
+        if page.next_event == 0 {
+            return Ok(());
+        }
+        request.events_from = Some(page.next_event);
+    }
 }
 
 /// Only the member that took a call knows its address, one that lagged knows no time, and one that has restarted may

@@ -7,7 +7,6 @@ mod filter;
 mod key_versions;
 mod member;
 mod question;
-mod revision_keys;
 mod saved;
 mod states;
 mod versions;

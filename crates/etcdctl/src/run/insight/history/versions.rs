@@ -15,6 +15,8 @@ use crate::output::history::{History, HistoryPrinter, Row};
 /// Each row may need two values of 1.5 MiB.
 const CONCURRENT_ROWS: usize = 16;
 
+const REMOVED: Error = Error::Protocol("a compaction has removed a listed change; try again");
+
 /// A server that has old values.
 #[derive(Clone, Copy)]
 pub(super) enum Versions<'a> {
@@ -40,9 +42,15 @@ impl Versions<'_> {
         let (key, revision) = (Bytes::copy_from_slice(row.key()), row.change.revision);
         let mut previous = None;
         if printer.needs_value(row) {
-            let pair = self.listed_put(&key, revision).await?;
+            // An object's change is told by its two versions, which a member sends in one page.
+            let count = if printer.lists_objects() { 2 } else { 1 };
+            let mut versions = self.last_changes(&key, revision, count).await?.into_iter();
+            let pair = versions.next().filter(is_put).ok_or(REMOVED)?;
             if printer.needs_previous(&pair) {
-                previous = self.last_put(&key, revision - 1).await?;
+                previous = match versions.next() {
+                    Some(before) => Some(before).filter(is_put),
+                    None => self.last_put(&key, revision - 1).await?,
+                };
             }
             row.change.kv = Some(pair);
         }
@@ -52,25 +60,35 @@ impl Versions<'_> {
 
     /// The put that a search has found at this revision.
     pub(super) async fn listed_put(self, key: &Bytes, revision: i64) -> Result<KeyValue, Error> {
-        let removed = Error::Protocol("a compaction has removed a listed change; try again");
-        self.last_put(key, revision).await?.ok_or(removed)
+        self.last_put(key, revision).await?.ok_or(REMOVED)
     }
 
     /// The key as it was at a revision, unless a compaction has removed that version.
     async fn last_put(self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
-        let pair = match self {
+        Ok(self
+            .last_changes(key, revision, 1)
+            .await?
+            .pop()
+            .filter(is_put))
+    }
+
+    /// The key's newest change up to a revision. A member may add earlier ones, up to `limit` in all.
+    async fn last_changes(
+        self,
+        key: &Bytes,
+        revision: i64,
+        limit: u32,
+    ) -> Result<Vec<KeyValue>, Error> {
+        let mut pairs = match self {
             Self::Member(client) => {
                 let request = HistoryRequest {
                     key: key.clone(),
                     revision,
-                    limit: 1,
+                    limit,
                     ..HistoryRequest::default()
                 };
-                ask_member(client, &request)
-                    .await?
-                    .changes
-                    .pop()
-                    .and_then(|it| it.kv)
+                let changes = ask_member(client, &request).await?.changes;
+                changes.into_iter().filter_map(|it| it.kv).collect()
             }
             Self::Ranges(client, compacted) => {
                 let request = RangeRequest {
@@ -78,11 +96,16 @@ impl Versions<'_> {
                     ..RangeRequest::for_key(key.clone())
                 };
                 match client.range(&request).await {
-                    Err(error) if error.is_compacted() => None,
-                    response => response?.kvs.pop(),
+                    Err(error) if error.is_compacted() => Vec::new(),
+                    response => response?.kvs,
                 }
             }
         };
-        Ok(pair.filter(|it| it.version > 0 && it.mod_revision <= revision))
+        pairs.retain(|it| it.mod_revision <= revision);
+        Ok(pairs)
     }
+}
+
+fn is_put(pair: &KeyValue) -> bool {
+    pair.version > 0
 }
