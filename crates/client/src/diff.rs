@@ -134,7 +134,11 @@ impl Diff {
             && self.batch.runs.len() < BATCH_RUNS_MAX
             && self.batch.candidates.len() < BATCH_KEYS_MAX
         {
-            let (key, order) = match try_join(self.old.peek(), self.new.peek()).await? {
+            // These futures are large, and take longer to make than a key takes to merge.
+            if self.old.needs_page() || self.new.needs_page() {
+                try_join(self.old.fill(), self.new.fill()).await?;
+            }
+            let (key, order) = match (self.old.peek(), self.new.peek()) {
                 (None, None) => break,
                 (Some(old), None) => (old.clone(), Ordering::Less),
                 (None, Some(new)) => (new.clone(), Ordering::Greater),
@@ -207,6 +211,7 @@ pub(crate) fn has_same_content(one: &Option<KeyValue>, other: &Option<KeyValue>)
 struct Listing {
     pages: RangePages,
     page: VecDeque<KeyValue>,
+    has_ended: bool,
 }
 
 impl Listing {
@@ -216,15 +221,25 @@ impl Listing {
         Self {
             pages,
             page: VecDeque::new(),
+            has_ended: false,
         }
     }
 
-    async fn peek(&mut self) -> Result<Option<&Bytes>, Error> {
-        while self.page.is_empty()
-            && let Some(page) = self.pages.next().await?
-        {
-            self.page = page.into();
+    fn needs_page(&self) -> bool {
+        self.page.is_empty() && !self.has_ended
+    }
+
+    async fn fill(&mut self) -> Result<(), Error> {
+        while self.needs_page() {
+            match self.pages.next().await? {
+                Some(page) => self.page = page.into(),
+                None => self.has_ended = true,
+            }
         }
-        Ok(self.page.front().map(|pair| &pair.key))
+        Ok(())
+    }
+
+    fn peek(&self) -> Option<&Bytes> {
+        self.page.front().map(|pair| &pair.key)
     }
 }

@@ -40,7 +40,7 @@ pub use changes::{Event, FieldChange, Secrets, compare, manager_of, what_happene
 pub use describe::describe;
 pub use error::{DecodeError, NESTING_MAX};
 pub use keys::{Location, Root, resource_name};
-pub use object::{Encryption, Object, Stored, decode, decode_as_stored};
+pub use object::{Encryption, Object, Stored, decode, decode_as_stored, decode_outline};
 pub use selection::{Selection, SelectionError};
 pub use value::{Field, Value};
 pub use yaml::write_yaml;

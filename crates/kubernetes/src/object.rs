@@ -53,10 +53,28 @@ pub fn decode(value: &[u8], revision: i64) -> Result<Stored<'_>, DecodeError> {
 /// # Errors
 /// See [`decode`].
 pub fn decode_as_stored(value: &[u8], revision: i64) -> Result<Stored<'_>, DecodeError> {
+    decode_parts(value, revision, Parts::All)
+}
+
+/// Decodes at least the type of an object, and its metadata without `managedFields`. That is a small part of most.
+///
+/// # Errors
+/// See [`decode`]. Damage in the other parts may go unnoticed.
+pub fn decode_outline(value: &[u8]) -> Result<Stored<'_>, DecodeError> {
+    decode_parts(value, 0, Parts::Outline)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Parts {
+    All,
+    Outline,
+}
+
+fn decode_parts(value: &[u8], revision: i64, parts: Parts) -> Result<Stored<'_>, DecodeError> {
     let mut tree = if let Some(rest) = value.strip_prefix(ENCRYPTION_MAGIC) {
         return parse_encryption(rest).map(Stored::Encrypted);
     } else if let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) {
-        decode_envelope(envelope)?
+        decode_envelope(envelope, parts)?
     } else {
         match decode_document(value)? {
             Some(tree) if has_type(&tree) => tree,
@@ -133,7 +151,7 @@ fn parse_encryption(rest: &[u8]) -> Result<Encryption<'_>, DecodeError> {
 }
 
 /// Source: `k8s.io/apimachinery` v0.37, `runtime.Unknown`.
-fn decode_envelope(envelope: &[u8]) -> Result<Value<'_>, DecodeError> {
+fn decode_envelope(envelope: &[u8], parts: Parts) -> Result<Value<'_>, DecodeError> {
     let [type_meta, raw, _encoding, content_type] = first_fields(envelope)?;
     let [api_version, kind] = first_fields(bytes_of(type_meta)?)?;
     let api_version = String::from_utf8_lossy(bytes_of(api_version)?);
@@ -144,6 +162,9 @@ fn decode_envelope(envelope: &[u8]) -> Result<Value<'_>, DecodeError> {
     };
     let mut tree = match (bytes_of(content_type)?, TABLE.kind(&api_version, &kind)) {
         (b"application/json", _) => json::decode(raw.bytes()?, 0)?,
+        (_, Some(message)) if parts == Parts::Outline && TABLE.has_outline(message) => {
+            protobuf::decode(raw.bytes()?, &TABLE.outline, 0)?
+        }
         (_, Some(message)) => protobuf::decode(raw.bytes()?, message, 0)?,
         (_, None) => protobuf::decode_unknown_kind(raw.bytes()?)?,
     };

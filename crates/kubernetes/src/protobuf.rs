@@ -3,6 +3,8 @@
 //! Kubernetes stores every field that is no pointer, list or map, even if it is zero. So if such a field is missing, the
 //! API server that wrote the object did not know it, and we leave it out as that server does.
 
+use std::borrow::Cow;
+
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use chrono::{DateTime, SecondsFormat};
 use kvorum_go::GoDuration;
@@ -22,6 +24,7 @@ const ZERO_TIME_SECONDS: i64 = -62_135_596_800;
 const NO_FIELDS: Message = Message {
     fields: Vec::new(),
     is_choice: false,
+    is_partial: false,
 };
 
 type Numbered<'a> = (u32, Item<'a>);
@@ -45,13 +48,14 @@ fn decode_fields<'a>(
     message: &Message,
     depth: usize,
 ) -> Result<Vec<Field<'a>>, DecodeError> {
-    let (mut input, mut items) = (Fields(bytes), Vec::new());
+    let expected = message.fields.len().min(bytes.len() / 2);
+    let (mut input, mut items) = (Fields(bytes), Vec::with_capacity(expected));
     while let Some(item) = input.read()? {
         items.push(item);
     }
     // The sort is stable, so the items of a list keep their order.
     items.sort_by_key(|(number, _)| *number);
-    let mut fields = Vec::new();
+    let mut fields = Vec::with_capacity(expected.min(items.len()));
     let mut known = message.fields.iter().peekable();
     for same in items.chunk_by(|one, other| one.0 == other.0) {
         let number = same[0].0;
@@ -60,6 +64,7 @@ fn decode_fields<'a>(
         }
         match known.next_if(|it| it.number == number) {
             Some(field) => add_field(&mut fields, field, same, depth)?,
+            None if message.is_partial => {}
             None => fields.push((
                 format!("{UNKNOWN_FIELD}{number}").into(),
                 decode_unknown(same, depth),
@@ -196,7 +201,8 @@ fn decode_item(item: Item<'_>, rule: Rule, depth: usize) -> Result<Value<'_>, De
 
 /// Go's JSON replaces invalid UTF-8 too.
 fn text(bytes: &[u8]) -> Value<'_> {
-    Value::Text(String::from_utf8_lossy(bytes))
+    // The strict check is several times as fast.
+    Value::Text(str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from))
 }
 
 fn decode_strings(message: &[u8]) -> Result<Value<'_>, DecodeError> {

@@ -25,14 +25,20 @@ pub(crate) struct Table {
     kinds: HashMap<&'static str, HashMap<&'static str, usize>>,
     /// For a kind that the table lacks: it has only `metadata`, which is the first field of every stored kind.
     pub(crate) any_object: Message,
+    /// The same without all other fields, and without the `managedFields` of the metadata.
+    pub(crate) outline: Message,
 }
 
+#[derive(Clone)]
 pub(crate) struct Message {
     /// In the order of their numbers.
     pub(crate) fields: Vec<FieldType>,
     pub(crate) is_choice: bool,
+    /// Whether other fields are skipped, and not shown by their numbers.
+    pub(crate) is_partial: bool,
 }
 
+#[derive(Clone)]
 pub(crate) struct FieldType {
     pub(crate) number: u32,
     pub(crate) name: &'static str,
@@ -79,6 +85,13 @@ impl Table {
         Some(self.message(*self.kinds.get(api_version)?.get(kind)?))
     }
 
+    /// Whether [`Self::outline`] fits a kind.
+    pub(crate) fn has_outline(&self, kind: &Message) -> bool {
+        let metadata = &self.any_object.fields[0];
+        (kind.fields.first())
+            .is_some_and(|it| (it.number, it.rule) == (metadata.number, metadata.rule))
+    }
+
     /// The text is a part of the program, and every test of the decoder reads all of it.
     fn parse() -> Self {
         let lines = || TEXT.lines().filter_map(|line| line.split_once(' '));
@@ -94,6 +107,7 @@ impl Table {
             Message {
                 fields,
                 is_choice: keyword == "choice",
+                is_partial: false,
             }
         };
         let mut kinds = HashMap::<_, HashMap<_, _>>::new();
@@ -102,10 +116,19 @@ impl Table {
             let versions = kinds.entry(words[0]).or_default();
             versions.insert(words[1], indexes[words[2]]);
         }
+        let mut messages = Vec::from_iter(types().map(message));
+        let any_object = message(("type", "Any 1:metadata:ObjectMeta?"));
+        let (mut outline, mut metadata) =
+            (any_object.clone(), messages[indexes["ObjectMeta"]].clone());
+        metadata.fields.retain(|it| it.name != "managedFields");
+        (outline.is_partial, metadata.is_partial) = (true, true);
+        outline.fields[0].rule = Rule::Message(messages.len());
+        messages.push(metadata);
         Self {
-            messages: types().map(message).collect(),
+            messages,
             kinds,
-            any_object: message(("type", "Any 1:metadata:ObjectMeta?")),
+            any_object,
+            outline,
         }
     }
 }

@@ -75,6 +75,27 @@ fn all_three_formats_decode_to_the_json_of_go() {
 }
 
 #[test]
+fn outline_has_the_type_and_metadata_of_the_object() {
+    let mut shortened = 0;
+    for (value, _) in samples() {
+        let decoded = [
+            crate::decode_outline(&value),
+            crate::decode_as_stored(&value, 0),
+        ];
+        let [Ok(Stored::Object(outline)), Ok(Stored::Object(whole))] = decoded else {
+            panic!("each sample is an object");
+        };
+        shortened += usize::from(outline != whole);
+        let [outline, whole] = [outline, whole].map(|mut it| {
+            it.0.remove(&["metadata"], &["managedFields"]);
+            ["apiVersion", "kind", "metadata"].map(|name| it.0.take(name))
+        });
+        assert_eq!(outline, whole);
+    }
+    assert!(shortened > 0);
+}
+
+#[test]
 fn unknown_kinds_and_fields_are_shown_by_number() {
     let metadata = field(1, &[field(1, b"web"), field(99, b"new")].concat());
     let spec = field(

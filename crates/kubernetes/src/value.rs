@@ -146,6 +146,12 @@ fn find(fields: &[Field<'_>], name: &str) -> Result<usize, usize> {
 pub(crate) fn compare_names(one: &str, other: &str) -> Ordering {
     let (one, other) = (one.as_bytes(), other.as_bytes());
     let shared = one.iter().zip(other).take_while(|(a, b)| a == b).count();
+    if let (Some(a), Some(b)) = (one.get(shared), other.get(shared))
+        && a.is_ascii_alphabetic()
+        && b.is_ascii_alphabetic()
+    {
+        return a.cmp(b);
+    }
     // The names may part in the middle of a number.
     let digits = one[..shared]
         .iter()

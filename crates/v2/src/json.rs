@@ -213,11 +213,13 @@ impl JsonLineWriter {
 
     fn write_string_field(&mut self, name: &str, text: &[u8]) {
         let is_plain = |byte: &u8| {
-            matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&')
+            let is_escaped = b"\"\\<>&".iter().fold(false, |any, it| any | (it == byte));
+            matches!(byte, b' '..=b'~') & !is_escaped
         };
         self.write_field_name(name);
         self.write_raw("\"");
-        if text.iter().all(is_plain) {
+        // A loop without branches takes many bytes at a time.
+        if text.iter().fold(true, |all, byte| all & is_plain(byte)) {
             self.0.extend_from_slice(text);
         } else {
             for chunk in text.utf8_chunks() {

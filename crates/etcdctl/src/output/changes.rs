@@ -10,12 +10,13 @@ use kvorum_kubernetes::{
     DecodeError, FieldChange, Secrets, Stored, Value, compare, decode, describe,
 };
 use kvorum_proto::mvccpb::KeyValue;
+use rayon::prelude::*;
 use similar::{Algorithm, capture_diff_slices_deadline, group_diff_ops};
 
-use super::Printer;
 use super::columns::escape;
 use super::json::key_value_json;
 use super::objects::{ONLY_BOOKKEEPING, field_line, fields_to_json};
+use super::{PAIRS_PER_THREAD_MIN, Printer};
 
 const CONTEXT_LINES: usize = 3;
 /// After this time, the comparison of two values settles for a longer diff.
@@ -38,7 +39,28 @@ impl ChangePrinter {
         })
     }
 
-    pub(crate) fn print_change(&mut self, change: &KeyChange, with_values: bool) {
+    /// Compares the values on all cores, and prints the result with one write.
+    pub(crate) fn print_changes(&mut self, changes: &[KeyChange], with_values: bool) {
+        let per_thread = if with_values {
+            PAIRS_PER_THREAD_MIN
+        } else {
+            usize::MAX
+        };
+        let changes = changes.par_iter().with_min_len(per_thread);
+        let items: Vec<_> = changes
+            .map(|it| self.format_change(it, with_values))
+            .collect();
+        let mut text = String::new();
+        for item in items {
+            if self.is_json {
+                text += self.json_separator();
+            }
+            text += &item;
+        }
+        print_text(&text);
+    }
+
+    fn format_change(&self, change: &KeyChange, with_values: bool) -> String {
         let (sign, name) = match (&change.old, &change.new) {
             (None, _) => ('+', "added"),
             (_, None) => ('-', "deleted"),
@@ -55,11 +77,12 @@ impl ChangePrinter {
                     "fields",
                     with_values.then(|| changed_fields_json(change)).flatten(),
                 );
-            return self.print_json_item(item);
+            return item.finish();
         }
-        print_text(&format!("{sign} {}\n", self.format_key(&change.key)));
-        if with_values {
-            print_text(&self.format_values(change));
+        let line = format!("{sign} {}\n", self.format_key(&change.key));
+        match with_values {
+            true => line + &self.format_values(change),
+            false => line,
         }
     }
 
@@ -73,14 +96,16 @@ impl ChangePrinter {
         }
     }
 
+    /// What comes before the next item.
+    fn json_separator(&mut self) -> &'static str {
+        match std::mem::replace(&mut self.has_json_started, true) {
+            true => ",",
+            false => JSON_START,
+        }
+    }
+
     fn print_json_item(&mut self, item: ObjectBuilder) {
-        let before = if self.has_json_started {
-            ","
-        } else {
-            JSON_START
-        };
-        self.has_json_started = true;
-        print_text(&format!("{before}{}", item.finish()));
+        print_text(&format!("{}{}", self.json_separator(), item.finish()));
     }
 
     /// Closes the list, and ends the document with the fields of `summary`.

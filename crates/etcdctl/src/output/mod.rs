@@ -36,6 +36,9 @@ pub(crate) use kvorum_cli::OutputFormat;
 use kvorum_cli::json::escape_invisible;
 use kvorum_cli::{CommandError, print_bytes};
 
+/// Decoding fewer objects than this takes less time than waking another thread.
+pub(crate) const PAIRS_PER_THREAD_MIN: usize = 16;
+
 /// Prints replies in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {

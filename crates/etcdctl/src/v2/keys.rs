@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_cli::failure::ERROR;
 use kvorum_cli::json::{self, ObjectBuilder};
 use kvorum_cli::line::FlagValue;
-use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr};
+use kvorum_cli::{CommandError, ParsedArgs, go, print_stderr, print_text};
 use serde_json::Value;
 
 use super::api::{SERVER_ERROR, SendError, V2_OFF_HINT, V2HttpClient, V2JsonResponse};
@@ -83,7 +83,11 @@ pub(super) async fn run_key_command(
             )));
         }
         ("ls", false, true) => print_line(json_str(&node["key"])),
-        ("ls", true, true) => print_keys_recursively(node, line.bool_flag("p")),
+        ("ls", true, true) => {
+            let mut keys = String::new();
+            write_keys_recursively(&mut keys, node, line.bool_flag("p"));
+            print_text(&keys);
+        }
         (_, true, true) | ("updatedir", _, true) => {}
         _ => print_response(&response, line),
     }
@@ -199,15 +203,15 @@ async fn watch_and_print_or_exec(
     }
 }
 
-fn print_keys_recursively(directory: &Value, marks_directories: bool) {
+fn write_keys_recursively(output: &mut String, directory: &Value, marks_directories: bool) {
     for node in json_array_items(&directory["nodes"]) {
         let mark = if marks_directories && node["dir"] == true {
             "/"
         } else {
             ""
         };
-        print_line(format!("{}{mark}", json_str(&node["key"])));
-        print_keys_recursively(node, marks_directories);
+        output.extend([json_str(&node["key"]), mark, "\n"]);
+        write_keys_recursively(output, node, marks_directories);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use crate::object::{Object, Stored, decode_as_stored};
+use crate::object::{Object, Stored, decode_as_stored, decode_outline};
 use crate::value::Value;
 
 /// Tells an object from another one with the same name.
@@ -49,12 +49,18 @@ pub(super) struct Facts {
 
 /// Whether a value is an object whose deletion has begun. Kubernetes would finish that if it were restored.
 pub fn is_terminating(value: &[u8]) -> bool {
-    matches!(decode_as_stored(value, 0), Ok(Stored::Object(object)) if object.is_terminating())
+    matches!(decode_outline(value), Ok(Stored::Object(object)) if object.is_terminating())
 }
 
 impl Facts {
     pub(super) fn of(value: &[u8]) -> Self {
-        match decode_as_stored(value, 0) {
+        let stored = match decode_outline(value) {
+            Ok(Stored::Object(outline)) if !has_facts_in_metadata(&outline) => {
+                decode_as_stored(value, 0)
+            }
+            stored => stored,
+        };
+        match stored {
             Ok(Stored::Object(object)) => Self::of_object(&object),
             _ => {
                 let mut hasher = DefaultHasher::new();
@@ -121,6 +127,14 @@ impl fmt::Display for Address {
             Self::NodePort(port) => write!(output, "node port {port}"),
         }
     }
+}
+
+/// For these kinds, which hold most of a cluster's bytes, [`Facts::of_object`] reads nothing but the metadata.
+fn has_facts_in_metadata(object: &Object<'_>) -> bool {
+    matches!(
+        object.group_and_kind(),
+        ("", "Pod" | "ConfigMap" | "Secret" | "Node") | ("apps" | "batch", _)
+    )
 }
 
 /// The kubelet has ended the containers of a deleted Pod, and its address may be another Pod's by now. So the Pods of a

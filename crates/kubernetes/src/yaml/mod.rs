@@ -71,7 +71,11 @@ fn write_field(output: &mut String, (name, value): &Field<'_>, indent: usize) {
 }
 
 fn write_indent(output: &mut String, indent: usize) {
-    output.extend(std::iter::repeat_n(' ', indent));
+    const SPACES: &str = "                                ";
+    for _ in 0..indent / SPACES.len() {
+        output.push_str(SPACES);
+    }
+    output.push_str(&SPACES[..indent % SPACES.len()]);
 }
 
 /// Writes a string on one line.

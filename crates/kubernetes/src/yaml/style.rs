@@ -16,7 +16,14 @@ pub(super) enum Style {
 }
 
 pub(super) fn style_of(text: &str) -> Style {
-    let is_simple = text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+    // A loop without branches takes many bytes at a time.
+    let classify = |(is_simple, has_space), byte| {
+        (
+            is_simple & matches!(byte, b' '..=b'~'),
+            has_space | (byte == b' '),
+        )
+    };
+    let (is_simple, has_space) = text.bytes().fold((true, false), classify);
     if !is_simple && text.contains(|it| it != '\n' && !is_printable(it)) {
         Style::DoubleQuoted
     } else if !is_simple && text.contains('\n') {
@@ -28,7 +35,7 @@ pub(super) fn style_of(text: &str) -> Style {
         }
     } else if is_other_type(text) {
         Style::DoubleQuoted
-    } else if has_syntax(text.as_bytes()) {
+    } else if has_syntax(text.as_bytes(), has_space) {
         Style::SingleQuoted
     } else {
         Style::Plain
@@ -37,9 +44,10 @@ pub(super) fn style_of(text: &str) -> Style {
 
 /// Whether YAML allows the character as it is, and a terminal shows it without acting on it.
 pub(super) fn is_printable(character: char) -> bool {
-    !character.is_control()
-        && !kvorum_go::is_deceptive(character)
-        && !matches!(character, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
+    matches!(character, ' '..='~')
+        || !character.is_control()
+            && !kvorum_go::is_deceptive(character)
+            && !matches!(character, '\u{feff}' | '\u{fffe}' | '\u{ffff}')
 }
 
 fn is_other_type(text: &str) -> bool {
@@ -56,9 +64,19 @@ fn is_other_type(text: &str) -> bool {
 /// Errs towards numbers, but leaves quantities such as `100m` and addresses such as `10.0.0.1` alone.
 fn is_number(text: &str) -> bool {
     let has_only = |text: &str, others: &str| {
-        let is_allowed = |it: char| it.is_ascii_digit() || others.contains(it);
-        text.chars().all(is_allowed)
+        text.bytes()
+            .all(|it| it.is_ascii_digit() || others.bytes().any(|other| other == it))
     };
+    // Times and most names end here, before anything is copied.
+    if !text.bytes().all(|it| {
+        it.is_ascii_hexdigit()
+            || matches!(
+                it,
+                b'x' | b'X' | b'o' | b'O' | b'_' | b','..=b'.' | b':' | b'+'
+            )
+    }) {
+        return false;
+    }
     // Digits may be grouped, and `12:30` is a number in base 60.
     if text.contains(['_', ',', ':']) && has_only(text, "_,:.+-") {
         return true;
@@ -73,6 +91,9 @@ fn is_number(text: &str) -> bool {
 
 /// Whether the text begins with `YEAR-MONTH-DAY`, and ends there or goes on as with a time.
 fn is_date(text: &str) -> bool {
+    if text.as_bytes().get(4) != Some(&b'-') {
+        return false;
+    }
     let date = text.split(['T', 't', ' ']).next().unwrap_or_default();
     let is_digits = |part: &str| part.bytes().all(|it| it.is_ascii_digit());
     let mut lengths = date.split('-').map(|it| is_digits(it).then_some(it.len()));
@@ -84,11 +105,13 @@ fn is_date(text: &str) -> bool {
 }
 
 /// Whether a reader would take a part of a line for structure, a comment or space around the string.
-fn has_syntax(text: &[u8]) -> bool {
+fn has_syntax(text: &[u8], has_space: bool) -> bool {
     match text {
         [b'-' | b'?' | b':'] | [b'-' | b'?' | b':', b' ', ..] | [.., b' ' | b':'] => true,
         [b'-', b'-', b'-', ..] | [b'.', b'.', b'.', ..] => true,
-        [first, ..] if b" #,[]{}&*!|>'\"%@`".contains(first) => true,
-        _ => text.windows(2).any(|pair| matches!(pair, b": " | b" #")),
+        [first, ..] if !first.is_ascii_alphanumeric() && b" #,[]{}&*!|>'\"%@`".contains(first) => {
+            true
+        }
+        _ => has_space && text.windows(2).any(|pair| matches!(pair, b": " | b" #")),
     }
 }

@@ -5,12 +5,13 @@ use kvorum_cli::{CommandError, ParsedArgs, print_stderr, print_text};
 use kvorum_client::KeyRange;
 use kvorum_kubernetes::{Stored, decode};
 use kvorum_proto::mvccpb::KeyValue;
+use rayon::prelude::*;
 
 use super::{ObjectFilter, Scope};
-use crate::output::Printer;
 use crate::output::changes::count_keys;
 use crate::output::columns::escape;
 use crate::output::yaml::{SEPARATOR, write_pair, write_with_key};
+use crate::output::{PAIRS_PER_THREAD_MIN, Printer};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Content {
@@ -63,15 +64,32 @@ impl Documents {
 
     /// Returns the number of documents.
     pub(crate) fn print(&mut self, pairs: &[KeyValue]) -> usize {
+        let content = self.content;
+        let documents: Vec<_> = pairs
+            .par_iter()
+            .with_min_len(PAIRS_PER_THREAD_MIN)
+            .map(|it| render(content, it))
+            .collect();
         let (mut output, mut count) = (String::new(), 0);
-        for pair in pairs {
-            let start = output.len();
-            if self.has_started {
-                output.push_str(SEPARATOR);
-            }
-            match self.write(&mut output, pair) {
-                true => (self.has_started, count) = (true, count + 1),
-                false => output.truncate(start),
+        for (pair, document) in pairs.iter().zip(documents) {
+            match document {
+                Document::Text { yaml, is_readable } => {
+                    if std::mem::replace(&mut self.has_started, true) {
+                        output.push_str(SEPARATOR);
+                    }
+                    output.push_str(&yaml);
+                    self.unreadable += usize::from(!is_readable);
+                    count += 1;
+                }
+                Document::LeftOut => self.left_out += 1,
+                Document::Unusable(problem) => {
+                    self.unreadable += 1;
+                    print_stderr(&format!(
+                        "{} is {}",
+                        escape(&pair.key),
+                        escape(problem.as_bytes())
+                    ));
+                }
             }
         }
         print_text(&output);
@@ -94,42 +112,45 @@ impl Documents {
             ))),
         }
     }
+}
 
-    /// Returns whether the pair has a document.
-    fn write(&mut self, output: &mut String, pair: &KeyValue) -> bool {
-        let mut stored = decode(&pair.value, pair.mod_revision);
-        match (self.content, &mut stored) {
-            (Content::Keys, _) => {
-                write_with_key(output, pair, []);
-                return true;
-            }
-            (Content::Everything, _) => self.unreadable += usize::from(stored.is_err()),
-            (Content::ForCreate { keeps_generated }, Ok(Stored::Object(object)))
-                if keeps_generated || !object.is_generated() =>
-            {
+/// What becomes of one pair.
+enum Document {
+    Text {
+        yaml: String,
+        is_readable: bool,
+    },
+    /// `--for-create` has no use for it.
+    LeftOut,
+    /// `--for-create` would need it, but for this reason.
+    Unusable(String),
+}
+
+fn render(content: Content, pair: &KeyValue) -> Document {
+    // YAML takes about twice the bytes of protobuf.
+    let mut yaml = String::with_capacity(3 * pair.value.len());
+    if content == Content::Keys {
+        write_with_key(&mut yaml, pair, []);
+        return Document::Text {
+            yaml,
+            is_readable: true,
+        };
+    }
+    let mut stored = decode(&pair.value, pair.mod_revision);
+    if let Content::ForCreate { keeps_generated } = content {
+        match &mut stored {
+            Ok(Stored::Object(object)) if keeps_generated || !object.is_generated() => {
                 object.remove_server_fields();
             }
-            (_, Ok(Stored::Object(_) | Stored::Other)) => {
-                self.left_out += 1;
-                return false;
-            }
-            (_, Ok(Stored::Encrypted(encryption))) => {
-                return self.skip(pair, &encryption.to_string());
-            }
-            (_, Err(error)) => return self.skip(pair, &format!("unreadable: {error}")),
+            Ok(Stored::Object(_) | Stored::Other) => return Document::LeftOut,
+            Ok(Stored::Encrypted(encryption)) => return Document::Unusable(encryption.to_string()),
+            Err(error) => return Document::Unusable(format!("unreadable: {error}")),
         }
-        write_pair(output, pair, &stored);
-        true
     }
-
-    fn skip(&mut self, pair: &KeyValue, problem: &str) -> bool {
-        self.unreadable += 1;
-        print_stderr(&format!(
-            "{} is {}",
-            escape(&pair.key),
-            escape(problem.as_bytes())
-        ));
-        false
+    write_pair(&mut yaml, pair, &stored);
+    Document::Text {
+        yaml,
+        is_readable: stored.is_ok(),
     }
 }
 

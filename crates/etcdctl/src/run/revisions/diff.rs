@@ -71,11 +71,10 @@ async fn print_differences(mut line: ParsedArgs) -> Result<usize, CommandError> 
         if !with_values {
             diff = diff.keys_only();
         }
-        while let Some(changes) = diff.next().await.map_err(from_client_error)? {
-            for change in changes.iter().filter(|it| scope.keeps(&it.key)) {
-                count += 1;
-                printer.print_change(change, with_values);
-            }
+        while let Some(mut changes) = diff.next().await.map_err(from_client_error)? {
+            changes.retain(|it| scope.keeps(&it.key));
+            count += changes.len();
+            printer.print_changes(&changes, with_values);
         }
     }
     if count == 0 {
