@@ -17,18 +17,24 @@ pub(crate) fn copy_durably(sources: &[PathBuf], destination: &Path) -> Result<()
     Ok(output.sync_all()?)
 }
 
-/// Like [`copy_durably`], while a second thread computes the SHA-256 that a snapshot carries.
+/// Like [`copy_durably`], while a second thread computes their [`hash`].
 pub(crate) fn hash_and_copy_durably(sources: &[PathBuf], destination: &Path) -> Result<()> {
     std::thread::scope(|scope| {
         let copier = scope.spawn(|| copy_durably(sources, destination));
-        let mut hash = digest::Context::new(&digest::SHA256);
-        read_in_chunks(sources, |chunk| {
-            hash.update(chunk);
-            Ok(())
-        })?;
-        std::hint::black_box(hash.finish());
+        hash(sources)?;
         copier.join().expect("the copier does not panic")
     })
+}
+
+/// Reads the sources, and computes the SHA-256 that a snapshot carries.
+pub(crate) fn hash(sources: &[PathBuf]) -> Result<()> {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    read_in_chunks(sources, |chunk| {
+        hash.update(chunk);
+        Ok(())
+    })?;
+    std::hint::black_box(hash.finish());
+    Ok(())
 }
 
 pub(crate) fn read_in_chunks(

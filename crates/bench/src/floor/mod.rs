@@ -3,6 +3,7 @@
 //! The bare [`server`] runs in child processes, and the [`client`] paces it like the real load. Messages are
 //! filler of a fixed size, so neither side parses anything. [`grpc`] is a floor for Go's client.
 
+pub(crate) mod chain;
 mod client;
 pub(crate) mod copy;
 pub(crate) mod grpc;

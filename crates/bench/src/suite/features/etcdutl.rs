@@ -47,7 +47,8 @@ pub(super) const ROWS: &[Row] = &[
                 &original,
             )
         },
-    ),
+    )
+    .with_floor(|it| copy_floor(it.servers)),
     Row::new(
         "etcdutl-defrag",
         "`defrag` of {keys} keys with five versions",

@@ -11,6 +11,7 @@ use kvorum_proto::etcdserverpb::{
 };
 
 use super::caller::prefix_watcher;
+use super::floors;
 use super::history::{self, VERSIONS, all_keys, are_keys, one_key};
 use super::row::{Route, Row, Trial};
 use crate::keys::PREFIX;
@@ -71,7 +72,9 @@ pub(super) const ROWS: &[Row] = &[
     ),
     Row::new("grpc-status", "status with {keys} keys", status),
     Row::new("grpc-member-list", "list the members", member_list).only_small(),
-    Row::new("grpc-alarm-list", "list the alarms", alarm_list).only_small(),
+    Row::new("grpc-alarm-list", "list the alarms", alarm_list)
+        .with_small_floor(floors::small_writes::<1>)
+        .only_small(),
     Row::new(
         "grpc-hashkv",
         "hash {keys} keys with five versions",

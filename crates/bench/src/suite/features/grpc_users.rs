@@ -10,6 +10,7 @@ use kvorum_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse,
 };
 
+use super::floors;
 use super::grpc_writes;
 use super::row::{Input, Route, Row, Trial, unused_prefix};
 use crate::api;
@@ -24,6 +25,7 @@ pub(super) const ROWS: &[Row] = &[
         "put {bytes} B as a user with a prefix permission",
         grpc_writes::put,
     )
+    .with_floor(floors::value_write::<1>)
     .through(USER),
     Row::new(
         "grpc-user-get-value",
@@ -37,6 +39,7 @@ pub(super) const ROWS: &[Row] = &[
         "add a user with a password and a role",
         add_user,
     )
+    .with_floor(floors::new_user)
     .through(ROOT)
     .only_small(),
     Row::new(

@@ -17,6 +17,7 @@ use kvorum_proto::v3electionpb::{
 use kvorum_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 use super::caller::{Caller, Timed, prefix_range, prefix_watcher, put_operation};
+use super::floors;
 use super::history;
 use super::row::{Route, Row, TXN_OPERATIONS_MAX, Trial, time, unused_prefix};
 use crate::api;
@@ -28,14 +29,16 @@ pub(super) const TTL_SECONDS: i64 = 3600;
 const GRPC_PROXY: Route = Route::Proxy(ProxyKind::Grpc);
 
 pub(super) const ROWS: &[Row] = &[
-    Row::new("grpc-put", "put {bytes} B", put),
+    Row::new("grpc-put", "put {bytes} B", put).with_floor(floors::value_write::<1>),
     Row::new("grpc-get-value", "get {bytes} B", get_value),
     Row::new(
         "grpc-txn",
         "transaction of {operations} compares and puts",
         txn,
-    ),
-    Row::new("grpc-delete", "delete {batch} keys and return them", delete),
+    )
+    .with_small_floor(floors::small_writes::<1>),
+    Row::new("grpc-delete", "delete {batch} keys and return them", delete)
+        .with_small_floor(floors::small_writes::<1>),
     Row::new(
         "grpc-watch-create",
         "create {operations} watchers on one stream",
@@ -45,39 +48,49 @@ pub(super) const ROWS: &[Row] = &[
         "grpc-watch-event",
         "from a put of {bytes} B to its event",
         event,
-    ),
+    )
+    .with_floor(floors::value_write::<1>),
     Row::new(
         "grpc-lease-grant",
         "grant a lease, {callers} at a time",
         grant_lease,
-    ),
+    )
+    .with_small_floor(floors::small_writes::<1>),
     Row::new(
         "grpc-lease-keep-alive",
         "renew a lease, {callers} at a time",
         keep_alive,
-    ),
+    )
+    .with_small_floor(floors::round_trip::<1>),
     Row::new(
         "grpc-lease-keys",
         "TTL of a lease with its {batch} keys",
         lease_keys,
-    ),
+    )
+    .with_small_floor(floors::round_trip::<1>),
     Row::new(
         "grpc-lease-revoke",
         "revoke a lease with {batch} keys",
         revoke_lease,
-    ),
-    Row::new("grpc-lease-list", "list {operations} leases", list_leases),
+    )
+    .with_small_floor(floors::small_writes::<1>),
+    Row::new("grpc-lease-list", "list {operations} leases", list_leases)
+        .with_small_floor(floors::round_trip::<1>),
     Row::new(
         "grpc-lock",
         "take and release one lock, {callers} at a time",
         lock,
-    ),
+    )
+    .with_small_floor(floors::small_writes::<2>),
     Row::new(
         "grpc-election",
         "campaign, read the leader and resign, {callers} at a time",
         campaign,
-    ),
-    Row::new("proxy-grpc-put", "gRPC proxy: put {bytes} B", put).through(GRPC_PROXY),
+    )
+    .with_small_floor(floors::small_writes::<2>),
+    Row::new("proxy-grpc-put", "gRPC proxy: put {bytes} B", put)
+        .with_floor(floors::value_write::<2>)
+        .through(GRPC_PROXY),
     Row::new(
         "proxy-grpc-txn",
         "gRPC proxy: transaction of {operations} compares and puts",
@@ -89,6 +102,7 @@ pub(super) const ROWS: &[Row] = &[
         "gRPC proxy: from a put of {bytes} B to its event",
         event,
     )
+    .with_floor(floors::value_write::<2>)
     .through(GRPC_PROXY),
     Row::new(
         "proxy-grpc-keep-alive",
@@ -97,6 +111,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .through(GRPC_PROXY),
     Row::new("proxy-tcp-put", "TCP gateway: put {bytes} B", put)
+        .with_floor(floors::value_write::<2>)
         .through(Route::Proxy(ProxyKind::Tcp)),
 ];
 
@@ -113,7 +128,7 @@ pub(super) const OVER_TLS: &[Row] = &[
         "TLS connection with a client certificate and a get, {callers} at a time",
         connect,
     ),
-    Row::new("grpc-tls-put", "put {bytes} B over TLS", put),
+    Row::new("grpc-tls-put", "put {bytes} B over TLS", put).with_floor(floors::value_write::<1>),
     Row::new("grpc-tls-get-value", "get {bytes} B over TLS", get_value),
 ];
 

@@ -9,6 +9,7 @@ use kvorum_proto::etcdserverpb::{
 };
 
 use super::caller::{Caller, Timed};
+use super::floors;
 use super::grpc_writes::{event, get_value, keep_alive, put};
 use super::row::{Route, Row, Trial};
 use crate::api::{self, LONG_CALL_TIMEOUT};
@@ -19,7 +20,8 @@ pub(super) const ROWS: &[Row] = &[
         "grpc-leader-put",
         "put {bytes} B at the leader of three",
         put,
-    ),
+    )
+    .with_floor(floors::value_write::<2>),
     Row::new(
         "grpc-leader-get-value",
         "get {bytes} B at the leader of three",
@@ -29,8 +31,11 @@ pub(super) const ROWS: &[Row] = &[
         "grpc-leader-keep-alive",
         "renew a lease at the leader of three, {callers} at a time",
         keep_alive,
-    ),
-    Row::new("grpc-follower-put", "put {bytes} B at a follower", put).through(Route::Follower),
+    )
+    .with_small_floor(floors::round_trip::<2>),
+    Row::new("grpc-follower-put", "put {bytes} B at a follower", put)
+        .with_floor(floors::value_write::<2>)
+        .through(Route::Follower),
     Row::new(
         "grpc-follower-get-value",
         "get {bytes} B at a follower",
@@ -42,12 +47,14 @@ pub(super) const ROWS: &[Row] = &[
         "from a put of {bytes} B to its event at a follower",
         event,
     )
+    .with_floor(floors::value_write::<2>)
     .through(Route::Follower),
     Row::new(
         "grpc-follower-keep-alive",
         "renew a lease at a follower, {callers} at a time",
         keep_alive,
     )
+    .with_small_floor(floors::round_trip::<2>)
     .through(Route::Follower),
     Row::new(
         "grpc-member-add",

@@ -9,6 +9,7 @@ mod caller;
 mod conditions;
 mod etcdctl;
 mod etcdutl;
+mod floors;
 mod gateway;
 mod grpc_reads;
 mod grpc_users;

@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::caller::{Caller, Timed};
 use crate::api;
+use crate::floor::chain::BareChain;
 use crate::keys::{KeySpace, PREFIX};
 use crate::results::{ROW_FLOOR, ROW_TIME, RoundOutcome, median};
 use crate::servers::{self, LocalCluster, ProxyKind};
@@ -115,6 +116,7 @@ pub(super) struct Row {
     run: Repetition,
     route: Route,
     floor: Option<Repetition>,
+    has_large_floor: bool,
     runs_on_etcd: bool,
     has_large_input: bool,
 }
@@ -131,6 +133,7 @@ impl Row {
             run,
             route: Route::Direct,
             floor: None,
+            has_large_floor: true,
             runs_on_etcd: true,
             has_large_input: true,
         }
@@ -145,6 +148,14 @@ impl Row {
         Self {
             floor: Some(floor),
             ..self
+        }
+    }
+
+    /// For a floor that does not hold for the large input, with its many keys or callers.
+    pub(super) const fn with_small_floor(self, floor: Repetition) -> Self {
+        Self {
+            has_large_floor: false,
+            ..self.with_floor(floor)
         }
     }
 
@@ -179,7 +190,9 @@ impl Row {
         let window = context.times.window.mul_f64(WINDOW_SHARE);
         let trial = &mut Trial::new(context.servers, input, self.route)?;
         let time = trial.repeat(self.run, window)?;
-        let floor = self.floor.filter(|_| is_kvorum);
+        let floor = self
+            .floor
+            .filter(|_| is_kvorum && (self.has_large_floor || !input.is_large));
         let floor = floor.map(|floor| trial.repeat(floor, window)).transpose();
         Ok(row_outcome(time, floor.context("cannot time the floor")?))
     }
@@ -218,6 +231,8 @@ pub(super) struct Trial<'a> {
     pub(super) prefix: String,
     /// Counts from 0.
     pub(super) repetition: usize,
+    /// Those of the row's floor, once it has started them.
+    pub(super) bare_servers: Option<BareChain>,
     /// The callers of [`Trial::time_callers`].
     callers: Vec<Caller>,
 }
@@ -248,6 +263,7 @@ impl<'a> Trial<'a> {
             direct: Caller::new(direct),
             prefix: unused_prefix(),
             repetition: 0,
+            bare_servers: None,
         })
     }
 

@@ -8,6 +8,7 @@ use kvorum_client::{
 };
 
 use super::caller::Timed;
+use super::floors;
 use super::grpc_reads::scattered_key_number;
 use super::grpc_writes::{TTL_SECONDS, batch_pairs, count_keys, verify_put, write_batch};
 use super::history::{self, VERSIONS, are_keys};
@@ -42,12 +43,13 @@ pub(super) const READS: &[Row] = &[
 ];
 
 pub(super) const WRITES: &[Row] = &[
-    Row::new("client-put", "Rust client: put {bytes} B", put),
+    Row::new("client-put", "Rust client: put {bytes} B", put).with_floor(floors::value_write::<1>),
     Row::new(
         "client-txn",
         "Rust client: transaction of {operations} puts",
         txn,
-    ),
+    )
+    .with_small_floor(floors::small_writes::<1>),
     Row::new(
         "client-undo",
         "Rust client: undo the deletion of {batch} keys",

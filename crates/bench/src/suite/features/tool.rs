@@ -156,9 +156,9 @@ pub(super) fn download_floor(servers: &LocalCluster, ranges: &[RangeRequest]) ->
     Ok(downloads.sum::<Result<Duration>>()? + start_floor(servers)?)
 }
 
-/// The floor of a command that reads the snapshot.
+/// The floor of a command that reads the snapshot, and so has to verify its checksum.
 pub(super) fn read_floor(servers: &LocalCluster) -> Result<Duration> {
-    let read = time(|| copy::read_in_chunks(&[snapshot_path(servers)], |_| Ok(())))?;
+    let read = time(|| copy::hash(&[snapshot_path(servers)]))?;
     Ok(read.took + start_floor(servers)?)
 }
 

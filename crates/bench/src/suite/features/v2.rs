@@ -6,6 +6,7 @@ use anyhow::Result;
 use serde_json::Value;
 
 use super::caller::{Caller, http_request};
+use super::floors;
 use super::grpc_reads::scattered_key_number;
 use super::row::{Input, Route, Row, Trial, time};
 use super::tool::Tool;
@@ -17,32 +18,40 @@ const PROXY: Route = Route::Proxy(ProxyKind::V2);
 const NODE_VALUE_BYTES: usize = 16;
 
 pub(super) const ROWS: &[Row] = &[
-    Row::new("v2-get", "v2: get one of {half} nodes", get),
+    Row::new("v2-get", "v2: get one of {half} nodes", get)
+        .with_small_floor(floors::round_trip::<1>),
     Row::new("v2-list", "v2: list {half} nodes", list),
-    Row::new("v2-set", "v2: set {bytes} B", set),
+    Row::new("v2-set", "v2: set {bytes} B", set).with_floor(floors::value_write::<1>),
     Row::new(
         "v2-overwrite",
         "v2: overwrite one of {half} nodes, {callers} at a time",
         overwrite,
-    ),
-    Row::new("v2-swap", "v2: compare and swap {bytes} B with a TTL", swap),
+    )
+    .with_small_floor(floors::small_writes::<1>),
+    Row::new("v2-swap", "v2: compare and swap {bytes} B with a TTL", swap)
+        .with_floor(floors::value_write::<1>),
     Row::new(
         "v2-append",
         "v2: append to a queue, {callers} at a time",
         append,
-    ),
+    )
+    .with_small_floor(floors::small_writes::<1>),
     Row::new(
         "v2-delete",
         "v2: delete a directory of {operations} nodes",
         delete,
-    ),
+    )
+    .with_small_floor(floors::small_writes::<1>),
     Row::new(
         "v2-watch-event",
         "v2: from a write of {bytes} B to its event",
         event,
-    ),
+    )
+    .with_floor(floors::value_write::<1>),
     Row::new("proxy-v2-list", "v2 proxy: list {half} nodes", list).through(PROXY),
-    Row::new("proxy-v2-set", "v2 proxy: set {bytes} B", set).through(PROXY),
+    Row::new("proxy-v2-set", "v2 proxy: set {bytes} B", set)
+        .with_floor(floors::value_write::<2>)
+        .through(PROXY),
     Row::new(
         "etcdctl-v2-ls",
         "`ls` of {half} nodes in v2 mode",
