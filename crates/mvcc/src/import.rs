@@ -107,9 +107,9 @@ impl StoreImporter {
         self.last = Some(at);
         self.encoded.clear();
         let append = |parts: &[&[u8]]| {
-            parts
-                .iter()
-                .for_each(|it| self.encoded.extend_from_slice(it))
+            for part in parts {
+                self.encoded.extend_from_slice(part);
+            }
         };
         match is_tombstone {
             true => tombstone_parts(pair.key, at.main, append),

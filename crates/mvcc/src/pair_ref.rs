@@ -6,7 +6,15 @@ use prost::encoding::{
     DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field,
 };
 
-use crate::record::field;
+/// Field numbers of `mvccpb.KeyValue`.
+pub(crate) mod field {
+    pub(crate) const KEY: u32 = 1;
+    pub(crate) const CREATE_REVISION: u32 = 2;
+    pub(crate) const MOD_REVISION: u32 = 3;
+    pub(crate) const VERSION: u32 = 4;
+    pub(crate) const VALUE: u32 = 5;
+    pub(crate) const LEASE: u32 = 6;
+}
 
 /// The fields of a [`KeyValue`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,18 +18,9 @@ use kvorum_storage::segment::SegmentEntry;
 use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
 
 use crate::btree::KeyRef;
+use crate::pair_ref::field;
 use crate::record_arena::RecordArena;
 use crate::{ChangeMeta, PairRef, Revision};
-
-/// Field numbers of `mvccpb.KeyValue`.
-pub(crate) mod field {
-    pub(crate) const KEY: u32 = 1;
-    pub(crate) const CREATE_REVISION: u32 = 2;
-    pub(crate) const MOD_REVISION: u32 = 3;
-    pub(crate) const VERSION: u32 = 4;
-    pub(crate) const VALUE: u32 = 5;
-    pub(crate) const LEASE: u32 = 6;
-}
 
 /// All field numbers are below 16, so tags take one byte.
 const TAG_BYTES: usize = 1;
