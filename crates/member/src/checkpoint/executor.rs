@@ -3,7 +3,7 @@
 use kvorum_mvcc::{SavedHashes, SegmentEncoder, StoreJob};
 use kvorum_proto::ids::LogIndex;
 use kvorum_storage::checkpoint::{CheckpointDir, CheckpointFileError, Manifest};
-use kvorum_storage::segment::{Segment, SegmentChunk, SegmentId};
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, Segment, SegmentChunk, SegmentId};
 use kvorum_storage::vfs::Vfs;
 
 use crate::history::{HistoryError, HistoryFiles, HistoryRecord, StartMarks};
@@ -13,6 +13,8 @@ use crate::start_marker::StartMarker;
 const STEP_BYTES: usize = 256 << 10;
 /// Segments are synced incrementally, because one sync of tens of megabytes would stall WAL writes.
 const UNSYNCED_BYTES_MAX: usize = 1 << 20;
+/// The same where a sync is slow whatever its size. Apply can be no faster than these writes.
+const UNSYNCED_BYTES_MAX_IF_SLOW: u64 = 2 * HISTORY_SEGMENT_BYTES;
 
 /// A disk job. The jobs of a lane run in order, and a failure stops the process.
 #[derive(Debug)]
@@ -93,6 +95,10 @@ pub trait JobObserver {
     fn on_bytes_written(&mut self, bytes: usize);
     /// Called when a file cannot be opened or written for lack of space or descriptors. Returning false fails the job.
     fn should_retry_write(&mut self, error: &CheckpointFileError) -> bool;
+    /// Whether the syncs of this job take so long that it should make fewer.
+    fn has_slow_syncs(&self) -> bool {
+        false
+    }
 }
 
 /// Throttles a disk job and never waits for disk space.
@@ -268,7 +274,7 @@ impl<V: Vfs> StateJobExecutor<V> {
         observer: &mut impl JobObserver,
     ) -> Result<Option<u64>, CheckpointFileError> {
         let id = image.id();
-        let (mut offset, mut unsynced) = (0, 0);
+        let (mut offset, mut unsynced, mut synced_offset) = (0, 0, 0);
         loop {
             let step = image.next_chunk(STEP_BYTES);
             let step = step.map_err(|damage| self.directory.damaged_segment_error(damage))?;
@@ -291,10 +297,16 @@ impl<V: Vfs> StateJobExecutor<V> {
                 if unsynced >= UNSYNCED_BYTES_MAX {
                     // Without a WAL to protect, the disk only has to keep busy, and the sync at the end makes the file
                     // durable.
-                    retry_while_short(observer, || match self.is_offline {
+                    let may_skip_sync = self.is_offline
+                        || observer.has_slow_syncs()
+                            && offset - synced_offset < UNSYNCED_BYTES_MAX_IF_SLOW;
+                    retry_while_short(observer, || match may_skip_sync {
                         true => self.directory.start_writeback(id, offset - unsynced as u64),
                         false => self.directory.sync_segment(id),
                     })?;
+                    if !may_skip_sync {
+                        synced_offset = offset;
+                    }
                     unsynced = 0;
                 }
                 observer.on_bytes_written(chunk.len());

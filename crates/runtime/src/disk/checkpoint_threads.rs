@@ -37,6 +37,8 @@ const CHECKPOINT_BYTES_PER_SECOND: u64 = 128 << 20;
 const MERGE_BYTES_PER_SECOND_MAX: u64 = 128 << 20;
 /// Minimum bytes charged to the I/O throttle per merge step, even if it only scanned rows.
 const MERGE_STEP_BYTES_MIN: usize = 16 << 10;
+/// With a sync of this length for each MiB, a member could apply only 20 MiB per second.
+const SLOW_STEP: Duration = Duration::from_millis(50);
 const CREATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Routes checkpoint and segment merge jobs to their threads.
@@ -180,6 +182,9 @@ struct JobThrottleAndRetry<'a, V, P> {
     queue: &'a mut CheckpointJobQueue,
     metrics: &'a Metrics,
     is_waiting: bool,
+    /// When the current step began. It is `None` for a merge, which apply never waits for.
+    step_start: Option<Instant>,
+    has_slow_syncs: bool,
 }
 
 impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
@@ -187,7 +192,13 @@ impl<V: Vfs, P: FnMut(usize)> JobObserver for JobThrottleAndRetry<'_, V, P> {
         if std::mem::take(&mut self.is_waiting) {
             info!("files can be written again; resuming checkpoint writes");
         }
+        self.has_slow_syncs |= self.step_start.is_some_and(|it| it.elapsed() >= SLOW_STEP);
         (self.pace)(bytes);
+        self.step_start = self.step_start.map(|_| Instant::now());
+    }
+
+    fn has_slow_syncs(&self) -> bool {
+        self.has_slow_syncs
     }
 
     fn should_retry_write(&mut self, error: &CheckpointFileError) -> bool {
@@ -232,6 +243,8 @@ fn throttled_job_runner<V: Vfs, P: FnMut(usize) + Send + 'static>(
             queue,
             metrics: &metrics,
             is_waiting: false,
+            step_start: (job.lane() == StateLane::State).then(Instant::now),
+            has_slow_syncs: false,
         };
         executor.run_with_observer(job, &mut progress)
     }
