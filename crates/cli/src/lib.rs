@@ -38,4 +38,4 @@ pub use command::{CommandSpec, FlagSpec, FlagType, ToolSpec};
 pub use failure::{CommandError, print_stderr};
 pub use format::OutputFormat;
 pub use line::ParsedArgs;
-pub use print::{exit_after_failed_write, print_bytes, print_text};
+pub use print::{exit_after_failed_write, print_bytes, print_text, set_failed_write_code};

@@ -2,11 +2,19 @@
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU8, Ordering};
 
-use crate::failure::CommandError;
+use crate::failure::{CommandError, ERROR};
 use crate::{go, input, process, progress};
 
 const STDOUT_LINK: &str = "/proc/self/fd/1";
+
+static FAILED_WRITE_CODE: AtomicU8 = AtomicU8::new(ERROR);
+
+/// Sets the exit code after a failed write, for a command whose usual code for errors stands for a finding.
+pub fn set_failed_write_code(code: u8) {
+    FAILED_WRITE_CODE.store(code, Ordering::Relaxed);
+}
 
 /// Writes to stdout and flushes. Exits on failure: silently with SIGPIPE if the pipe is closed, as in
 /// `etcdctl get k | head`, and otherwise with an error.
@@ -29,7 +37,7 @@ pub fn exit_after_failed_write(error: &io::Error) -> ! {
     let (name, error) = (input::display_path(&name), go::format_os_error(error));
     let failure = CommandError::error(format!("write {name}: {error}"));
     failure.print_to_stderr();
-    std::process::exit(failure.code.into());
+    std::process::exit(FAILED_WRITE_CODE.load(Ordering::Relaxed).into());
 }
 
 /// Like [`print_bytes`], for a string.

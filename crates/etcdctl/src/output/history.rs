@@ -166,6 +166,9 @@ impl HistoryPrinter {
                  A snapshot in --from has them all.\n"
             );
         }
+        if self.layout == Layout::Objects && history.rows.iter().any(|row| row.key_count() > 1) {
+            text += "The last row stands for several objects, and describes only the first. To list all, add --limit 0.\n";
+        }
         text += &match (history.next_revision, history.compact_revision) {
             (next @ 1.., _) => format!("For older changes, use --rev {next}.\n"),
             (_, compacted @ 1..) => format!("Revisions before {compacted} are compacted.\n"),

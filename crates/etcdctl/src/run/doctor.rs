@@ -13,9 +13,10 @@ use crate::output::slow_requests;
 use crate::settings::GlobalSettings;
 
 const WARNING: u8 = 1;
-const FAILURE: u8 = 2;
+pub(super) const FAILURE: u8 = 2;
 
 pub(crate) async fn run_doctor(line: ParsedArgs) -> Result<(), CommandError> {
+    kvorum_cli::set_failed_write_code(FAILURE);
     match examine_and_print(line).await.map_err(as_doctor_error)? {
         Some(Severity::Fail) => Err(CommandError::silent(FAILURE)),
         Some(Severity::Warn) => Err(CommandError::silent(WARNING)),

@@ -25,6 +25,7 @@ const LAST_STEP_TIME: Duration = Duration::from_secs(1);
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn run_status(line: ParsedArgs) -> Result<(), CommandError> {
+    kvorum_cli::set_failed_write_code(super::doctor::FAILURE);
     let is_well = print_when_ready(line).await;
     match is_well.map_err(super::as_doctor_error)? {
         true => Ok(()),

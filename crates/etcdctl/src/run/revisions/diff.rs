@@ -16,6 +16,7 @@ const DIFFERENT: u8 = 1;
 const TROUBLE: u8 = 2;
 
 pub(crate) async fn diff(line: ParsedArgs) -> Result<(), CommandError> {
+    kvorum_cli::set_failed_write_code(TROUBLE);
     match print_differences(line).await.map_err(as_diff_error)? {
         0 => Ok(()),
         _ => Err(CommandError::silent(DIFFERENT)),

@@ -210,3 +210,31 @@ fn new_options_change_nothing_unless_they_are_typed() {
     let output = run_to_completion(&mut txn, "\nget k -n shop\n\n\n", LIMIT);
     assert!(output.stderr.contains("--namespace does not work in txn"));
 }
+
+/// Guards against a script that takes a truncated report for a finding.
+#[test]
+fn output_that_cannot_be_written_is_an_error_and_no_finding() {
+    let store = Store::start(ServerUnderTest::Kvorum).expect("Kvorum is built");
+    for words in ["diff 2 -n shop", "doctor", "status"] {
+        let full = std::fs::File::create("/dev/full").unwrap();
+        let output = store.command(words).stdout(full).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{words}: {output:?}");
+    }
+}
+
+/// Guards against a list that ends with the way to older revisions, and so skips the objects of its last row.
+#[test]
+fn history_says_how_to_list_the_objects_beyond_its_limit() {
+    let store = Store::start(ServerUnderTest::Kvorum).expect("Kvorum is built");
+    store.run("del --prefix /registry/configmaps/");
+    let history = |limit| store.run(&format!("history --kind cm --deletes --limit {limit}"));
+    let (folded, whole) = (history(1), history(0));
+    assert!(
+        folded.contains("and 1 more") && folded.contains("add --limit 0"),
+        "{folded}"
+    );
+    assert!(
+        whole.matches("deleted").count() == 2 && !whole.contains("--limit"),
+        "{whole}"
+    );
+}
