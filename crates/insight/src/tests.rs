@@ -167,7 +167,7 @@ fn list_events(view: &View, prefix: &Bytes, revision: i64) -> (Vec<KeyValue>, us
 }
 
 #[test]
-fn events_of_a_revision_are_its_kept_changes_in_the_range() {
+fn revision_events_match_stored_records() {
     for_random_stores(|view, records, random| {
         let (prefix, revision) = (
             random_key(random, 1),
@@ -188,7 +188,7 @@ fn events_of_a_revision_are_its_kept_changes_in_the_range() {
 }
 
 #[test]
-fn events_of_a_large_revision_come_once_in_bounded_pages() {
+fn large_revision_is_paged_without_duplicates() {
     let mut store = Store::new();
     let mut txn = store.begin();
     let keys =

@@ -201,7 +201,7 @@ fn decode_item(item: Item<'_>, rule: Rule, depth: usize) -> Result<Value<'_>, De
 
 /// Go's JSON replaces invalid UTF-8 too.
 fn text(bytes: &[u8]) -> Value<'_> {
-    // The strict check is several times as fast.
+    // The strict check has a fast path for ASCII.
     Value::Text(str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::from))
 }
 

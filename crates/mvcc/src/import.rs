@@ -1,8 +1,8 @@
 //! Imports the records of an etcd database file.
 //!
 //! They come in revision order, which is that of the segments, so each goes straight into its frame. The result is a
-//! checkpoint: segments, and the [`StoreImage`] that lists them. Whoever needs a store opens that as at a restart, which
-//! builds the index in key order and leaves out what etcd's compaction had yet to remove. `snapshot restore` needs none.
+//! checkpoint: segments, and the [`StoreImage`] that lists them. [`Store::restore`] opens it as it would after a restart:
+//! it builds the index in key order, and skips the records that etcd's compaction had yet to remove.
 //!
 //! A frame tells how much a compaction past it frees, and the image how much is in use. Both follow from each key's
 //! previous record, which a [`KeyMap`] remembers.

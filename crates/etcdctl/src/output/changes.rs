@@ -96,7 +96,7 @@ impl ChangePrinter {
         }
     }
 
-    /// What comes before the next item.
+    /// Returns the start of the JSON document for the first item, and a comma for the others.
     fn json_separator(&mut self) -> &'static str {
         match std::mem::replace(&mut self.has_json_started, true) {
             true => ",",

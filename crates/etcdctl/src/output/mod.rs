@@ -36,7 +36,7 @@ pub(crate) use kvorum_cli::OutputFormat;
 use kvorum_cli::json::escape_invisible;
 use kvorum_cli::{CommandError, print_bytes};
 
-/// Decoding fewer objects than this takes less time than waking another thread.
+/// The smallest share of a page that a thread decodes, so that a few objects are not split up.
 pub(crate) const PAIRS_PER_THREAD_MIN: usize = 16;
 
 /// Prints replies in the selected format.

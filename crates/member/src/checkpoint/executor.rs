@@ -295,8 +295,8 @@ impl<V: Vfs> StateJobExecutor<V> {
                 offset += chunk.len() as u64;
                 unsynced += chunk.len();
                 if unsynced >= UNSYNCED_BYTES_MAX {
-                    // Without a WAL to protect, the disk only has to keep busy, and the sync at the end makes the file
-                    // durable.
+                    // Without a WAL to protect, or with slow syncs, the disk only has to keep busy. The sync at the end
+                    // makes the file durable.
                     let may_skip_sync = self.is_offline
                         || observer.has_slow_syncs()
                             && offset - synced_offset < UNSYNCED_BYTES_MAX_IF_SLOW;

@@ -20,7 +20,7 @@ const UNPACKED_KEY_BYTES_MAX: usize = 512 << 10;
 /// Records in memory, ascending by revision. A clone costs a few reference counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InMemoryRecords {
-    /// The records of an import, or the older ones of a run that a large revision has overfilled.
+    /// The older records of a run that a large revision has overfilled.
     packed: Option<Arc<PackedRecords>>,
     tree: CowBTree<Vec<Revision>, RecordLogEntry>,
 }

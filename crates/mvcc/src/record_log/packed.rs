@@ -1,4 +1,4 @@
-//! A compact form for the records of an import, and for those of a revision that outgrows its run.
+//! A compact form for the records of a revision that outgrows its run.
 //!
 //! One delete can create millions of tombstones, and all must stay in memory until their segment is written. In a tree,
 //! each would take about 90 bytes more than its encoding. Here it takes 16.

@@ -127,7 +127,7 @@ enum Document {
 }
 
 fn render(content: Content, pair: &KeyValue) -> Document {
-    // YAML takes about twice the bytes of protobuf.
+    // YAML is longer than protobuf, and this avoids most reallocations.
     let mut yaml = String::with_capacity(3 * pair.value.len());
     if content == Content::Keys {
         write_with_key(&mut yaml, pair, []);

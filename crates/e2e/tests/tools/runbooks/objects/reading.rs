@@ -213,7 +213,7 @@ fn new_options_change_nothing_unless_they_are_typed() {
 
 /// Guards against a script that takes a truncated report for a finding.
 #[test]
-fn output_that_cannot_be_written_is_an_error_and_no_finding() {
+fn failed_write_to_stdout_exits_with_2() {
     let store = Store::start(ServerUnderTest::Kvorum).expect("Kvorum is built");
     for words in ["diff 2 -n shop", "doctor", "status"] {
         let full = std::fs::File::create("/dev/full").unwrap();
@@ -224,7 +224,7 @@ fn output_that_cannot_be_written_is_an_error_and_no_finding() {
 
 /// Guards against a list that ends with the way to older revisions, and so skips the objects of its last row.
 #[test]
-fn history_says_how_to_list_the_objects_beyond_its_limit() {
+fn truncated_history_suggests_limit_0() {
     let store = Store::start(ServerUnderTest::Kvorum).expect("Kvorum is built");
     store.run("del --prefix /registry/configmaps/");
     let history = |limit| store.run(&format!("history --kind cm --deletes --limit {limit}"));
