@@ -1,5 +1,6 @@
 //! Hundreds of clients stop reading. Their replies, in the member and in its sockets, stay within the memory limit.
 
+use std::cell::Cell;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -15,7 +16,10 @@ use super::{MIB, WATCH, connect, metric, put_all, watch_prefix};
 
 const LIMIT_BYTES: u64 = 96 * MIB;
 
-/// Below the usual limit of 1,024 open files.
+/// Three quarters of the sockets' share of the limit.
+const CROWDED_BYTES: u64 = LIMIT_BYTES / 100 * 15 / 4 * 3;
+
+/// Twice as many are still below the usual limit of 1,024 open files.
 const CLIENTS: usize = 400;
 
 const SOCKETS: &str = "kvorum_memory_pool_bytes{pool=\"sockets\"}";
@@ -52,36 +56,47 @@ fn assert_within_limit(cluster: &TestCluster) {
     );
 }
 
+/// A stalled client is ended only once others need its memory. The kernel decides how much a socket holds, from 16 KiB
+/// up, so further watchers stall until the sockets are crowded.
 #[test]
 fn sockets_of_stalled_watchers_count_and_are_freed() {
     let Some(cluster) = start() else { return };
+    let port = cluster.client_port(0);
     block_on(async {
         let (writer, mut stalled) = (connect(&cluster, 0).await, Vec::new());
-        for _ in 0..CLIENTS {
-            let slow = RawGrpcConnection::open_and_stall_after(cluster.client_port(0), 4096);
-            let request = watch_prefix("w", 0, false);
-            let mut watch = slow
-                .await
-                .unwrap()
-                .open_stream(WATCH, &request)
-                .await
-                .unwrap();
-            watch.next::<WatchResponse>().await.unwrap();
-            stalled.push(watch);
+        let peak_bytes = Cell::new(0);
+        loop {
+            let is_first = stalled.is_empty();
+            for _ in 0..if is_first { CLIENTS } else { CLIENTS / 8 } {
+                let slow = RawGrpcConnection::open_and_stall_after(port, 4096);
+                let (slow, request) = (slow.await.unwrap(), watch_prefix("w", 0, false));
+                let mut watch = slow.open_stream(WATCH, &request).await.unwrap();
+                watch.next::<WatchResponse>().await.unwrap();
+                stalled.push(watch);
+            }
+            for _ in 0..10 {
+                writer.put_value_of_size("w", 100_000).await.unwrap();
+                assert_within_limit(&cluster);
+            }
+            cluster.poll_until("the sockets to count", || {
+                assert_within_limit(&cluster);
+                (metric(&cluster, 0, SOCKETS) > (4 * MIB) as f64).then_some(())
+            });
+            let is_any_ended = cluster.poll_until("a stalled client to be ended", || {
+                assert_within_limit(&cluster);
+                peak_bytes.update(|it| socket_bytes(port).max(it));
+                let is_crowded = metric(&cluster, 0, SOCKETS) > CROWDED_BYTES as f64;
+                let is_ended = metric(&cluster, 0, "kvorum_overload_stalled_calls_total") > 0.0;
+                (is_ended || !is_crowded).then_some(is_ended)
+            });
+            if is_any_ended {
+                break;
+            }
+            assert!(stalled.len() < 2 * CLIENTS, "the sockets count too little");
         }
-        for _ in 0..10 {
-            writer.put_value_of_size("w", 100_000).await.unwrap();
-            assert_within_limit(&cluster);
-        }
-        cluster.poll_until("the sockets to count", || {
-            assert_within_limit(&cluster);
-            (metric(&cluster, 0, SOCKETS) > (4 * MIB) as f64).then_some(())
-        });
-        let full_bytes = socket_bytes(cluster.client_port(0));
         cluster.poll_until("stalled clients to lose their sockets", || {
             assert_within_limit(&cluster);
-            let ended = metric(&cluster, 0, "kvorum_overload_stalled_calls_total");
-            (ended > 0.0 && socket_bytes(cluster.client_port(0)) < full_bytes).then_some(())
+            (socket_bytes(port) < peak_bytes.get()).then_some(())
         });
     });
 }
