@@ -33,6 +33,7 @@ impl BufferedCrc {
     }
 
     /// Adds the next string.
+    #[inline]
     pub fn append(&mut self, bytes: &[u8]) {
         if self.buffer.len() + bytes.len() <= BUFFER_BYTES {
             self.buffer.extend_from_slice(bytes);

@@ -143,9 +143,7 @@ impl HashKvBuilder {
         }
         for ((at, record), found) in group.iter().zip(&found) {
             if self.admit(*at, record, found.map(|(history, _)| history)) {
-                let (key, length) = revision_key(*at, record.is_tombstone).encode_to_array();
-                visible.append(&key[..length]);
-                visible.append(record.stored);
+                append_record(visible, *at, record);
             }
         }
     }
@@ -257,6 +255,10 @@ impl<'a> HashKvScan<'a> {
                 break;
             }
             bytes += record.stored.len();
+            if group.is_empty() && !hasher.needs_history(at) {
+                append_record(&mut visible, at, &record);
+                continue;
+            }
             group.push((at, record));
             if group.len() == PREFETCH_KEYS_MAX {
                 hasher.add_group(&group, self.index, &mut visible);
@@ -310,6 +312,13 @@ impl SegmentHash {
             bytes: self.bytes + next.bytes,
         }
     }
+}
+
+#[inline]
+fn append_record(crc: &mut BufferedCrc, at: Revision, record: &RecordSummary<'_>) {
+    let (key, length) = revision_key(at, record.is_tombstone).encode_to_array();
+    crc.append(&key[..length]);
+    crc.append(record.stored);
 }
 
 /// Hashes etcd's revision key and the stored pair. Returns the new CRC and the number of bytes hashed.

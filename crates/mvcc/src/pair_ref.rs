@@ -1,10 +1,14 @@
 //! A `KeyValue` that borrows its key and value, so that reading a database file allocates nothing for a record.
 
 use kvorum_proto::mvccpb::KeyValue;
+use kvorum_proto::split_varint;
 use prost::DecodeError;
 use prost::encoding::{
     DecodeContext, WireType, check_wire_type, decode_key, decode_varint, skip_field,
 };
+
+/// All field numbers are below 16, so tags take one byte.
+pub(crate) const TAG_BYTES: usize = 1;
 
 /// Field numbers of `mvccpb.KeyValue`.
 pub(crate) mod field {
@@ -40,6 +44,9 @@ impl<'a> PairRef<'a> {
     ///
     /// `encoded` is no valid protobuf.
     pub fn decode(mut encoded: &'a [u8]) -> Result<Self, DecodeError> {
+        if let Some(pair) = Self::decode_in_order(encoded) {
+            return Ok(pair);
+        }
         let (mut pair, rest) = (Self::default(), &mut encoded);
         while !rest.is_empty() {
             match decode_key(rest)? {
@@ -54,6 +61,27 @@ impl<'a> PairRef<'a> {
         }
         Ok(pair)
     }
+
+    /// Decodes what every encoder writes: known fields, each at most once, in the order of their numbers.
+    #[inline]
+    fn decode_in_order(mut encoded: &'a [u8]) -> Option<Self> {
+        let rest = &mut encoded;
+        let number =
+            |field, rest: &mut &[u8]| Some(take_varint(field, WireType::Varint, rest)? as i64);
+        let bytes = |field, rest: &mut &'a [u8]| {
+            let length = take_varint(field, WireType::LengthDelimited, rest)?;
+            rest.split_off(..usize::try_from(length).ok()?)
+        };
+        let pair = Self {
+            key: bytes(field::KEY, rest)?,
+            create_revision: number(field::CREATE_REVISION, rest)?,
+            mod_revision: number(field::MOD_REVISION, rest)?,
+            version: number(field::VERSION, rest)?,
+            value: bytes(field::VALUE, rest)?,
+            lease: number(field::LEASE, rest)?,
+        };
+        rest.is_empty().then_some(pair)
+    }
 }
 
 impl<'a> From<&'a KeyValue> for PairRef<'a> {
@@ -67,6 +95,18 @@ impl<'a> From<&'a KeyValue> for PairRef<'a> {
             lease: pair.lease,
         }
     }
+}
+
+/// Consumes the tag of a field and the varint after it. Returns 0 if another field comes next, and `None` if the
+/// varint is malformed.
+#[inline]
+pub(crate) fn take_varint(number: u32, wire: WireType, rest: &mut &[u8]) -> Option<u64> {
+    if rest.first() != Some(&((number << 3) as u8 | wire as u8)) {
+        return Some(0);
+    }
+    let value;
+    (value, *rest) = split_varint(&rest[TAG_BYTES..])?;
+    Some(value)
 }
 
 #[inline]

@@ -10,22 +10,17 @@
 use std::fmt;
 use std::ops::Range;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 use kvorum_proto::FieldBuffer;
 use kvorum_proto::ids::LeaseId;
 use kvorum_proto::mvccpb::KeyValue;
 use kvorum_storage::segment::SegmentEntry;
-use prost::encoding::{WireType, decode_key, decode_varint, encoded_len_varint};
+use prost::encoding::{WireType, encoded_len_varint};
 
 use crate::btree::KeyRef;
-use crate::pair_ref::field;
+use crate::pair_ref::{TAG_BYTES, field, take_varint};
 use crate::record_arena::RecordArena;
 use crate::{ChangeMeta, PairRef, Revision};
-
-/// All field numbers are below 16, so tags take one byte.
-const TAG_BYTES: usize = 1;
-
-const VARINT_BYTES_MAX: usize = 10;
 
 /// One change of one key. Cheap to clone: one reference count.
 ///
@@ -406,6 +401,7 @@ pub(crate) struct RecordSummary<'a> {
 
 impl<'a> RecordSummary<'a> {
     /// Parses the start of [`KvRecord::encoded`]. Returns `None` if it is malformed.
+    #[inline]
     pub(crate) fn parse(encoded: &'a [u8]) -> Option<Self> {
         if encoded.is_empty() {
             return Some(RecordSummary {
@@ -417,14 +413,11 @@ impl<'a> RecordSummary<'a> {
         let (key, mut rest) = split_key_field(encoded)?;
         let key_end = encoded.len() - rest.len();
         // Fields are in field-number order, and only a put has a version.
-        let mut is_tombstone = true;
-        while is_tombstone && rest.has_remaining() {
-            let (number, wire) = decode_key(&mut rest).ok()?;
-            if wire != WireType::Varint || number > field::VERSION {
-                return None;
-            }
-            decode_varint(&mut rest).ok()?;
-            is_tombstone = number != field::VERSION;
+        take_varint(field::CREATE_REVISION, WireType::Varint, &mut rest)?;
+        take_varint(field::MOD_REVISION, WireType::Varint, &mut rest)?;
+        let is_tombstone = rest.is_empty();
+        if !is_tombstone && take_varint(field::VERSION, WireType::Varint, &mut rest)? == 0 {
+            return None;
         }
         let stored_bytes = if is_tombstone { key_end } else { encoded.len() };
         let stored = &encoded[..stored_bytes];
@@ -436,32 +429,12 @@ impl<'a> RecordSummary<'a> {
     }
 }
 
-/// Consumes the tag of a field and the varint after it. Returns 0 if another field comes next, and `None` if the
-/// varint is malformed.
-#[inline]
-fn take_varint(number: u32, wire: WireType, rest: &mut &[u8]) -> Option<u64> {
-    if rest.first() != Some(&((number << 3) as u8 | wire as u8)) {
-        return Some(0);
-    }
-    let mut value = 0;
-    for (at, byte) in rest[TAG_BYTES..].iter().take(VARINT_BYTES_MAX).enumerate() {
-        value |= u64::from(byte & 0x7f) << (7 * at);
-        if *byte < 0x80 {
-            *rest = &rest[TAG_BYTES + at + 1..];
-            return (at < VARINT_BYTES_MAX - 1 || *byte <= 1).then_some(value);
-        }
-    }
-    None
-}
-
 /// Splits an encoded record into its key and the bytes after it.
+#[inline]
 fn split_key_field(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut rest = encoded;
-    if decode_key(&mut rest).ok()? != (field::KEY, WireType::LengthDelimited) {
-        return None;
-    }
-    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-    rest.split_at_checked(length)
+    let length = take_varint(field::KEY, WireType::LengthDelimited, &mut rest)?;
+    rest.split_at_checked(usize::try_from(length).ok().filter(|it| *it > 0)?)
 }
 
 fn key_prefix(key_bytes: usize) -> FieldBuffer {
@@ -470,14 +443,14 @@ fn key_prefix(key_bytes: usize) -> FieldBuffer {
     prefix
 }
 
-fn bytes_field_len(length: usize) -> usize {
+pub(crate) fn bytes_field_len(length: usize) -> usize {
     if length == 0 {
         return 0;
     }
     TAG_BYTES + encoded_len_varint(length as u64) + length
 }
 
-fn length_as_u32(bytes: usize) -> u32 {
+pub(crate) fn length_as_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a gRPC message length must fit in u32")
 }
 

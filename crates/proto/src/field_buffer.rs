@@ -49,8 +49,9 @@ impl FieldBuffer {
         }
     }
 
+    /// Adds a varint without a tag.
     #[inline]
-    fn push_varint(&mut self, mut value: u64) {
+    pub fn push_varint(&mut self, mut value: u64) {
         let mut at = self.length;
         while value >= 0x80 {
             self.bytes[at] = value as u8 | 0x80;

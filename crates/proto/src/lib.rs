@@ -16,10 +16,12 @@ mod prefix;
 pub mod progress;
 mod requests;
 mod retention;
+mod varint;
 
 pub use field_buffer::FieldBuffer;
 pub use prefix::prefix_end;
 pub use retention::Retention;
+pub use varint::split_varint;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {

@@ -146,6 +146,7 @@ pub(super) enum RunIter<'a> {
 
 impl<'a> RunIter<'a> {
     /// Like `next`, but borrows a summary instead of decoding the record.
+    #[inline(always)]
     pub(super) fn next_summary(
         &mut self,
         checksums: ChecksumMode,
@@ -187,6 +188,7 @@ pub(super) struct SegmentRows<'a> {
 }
 
 impl<'a> SegmentRows<'a> {
+    #[inline]
     fn advance(&mut self) -> Option<(&'a Segment, usize)> {
         if self.next == self.segment.change_count() {
             return None;

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::ops::{Range, RangeInclusive};
 
-use prost::encoding::{decode_varint, encode_varint};
+use kvorum_proto::{FieldBuffer, split_varint};
 
 use super::error::{SegmentDamage, SegmentDamageKind};
 use super::read_ahead::ReadAhead;
@@ -49,19 +49,23 @@ impl KeyTableWriter {
 
     pub(super) fn push(&mut self, key: &[u8], row: &KeyTableRow) {
         let shared = common_prefix_len(&self.last_key, key);
-        let out = &mut self.bytes;
-        encode_varint(shared as u64, out);
-        encode_varint((key.len() - shared) as u64, out);
-        out.extend_from_slice(&key[shared..]);
-        encode_varint((row.revision.main - self.first_main) as u64, out);
-        encode_varint(row.revision.sub as u64, out);
-        encode_varint(row.version as u64, out);
+        let mut before = FieldBuffer::default();
+        before.push_varint(shared as u64);
+        before.push_varint((key.len() - shared) as u64);
+        let mut after = FieldBuffer::default();
+        after.push_varint((row.revision.main - self.first_main) as u64);
+        after.push_varint(row.revision.sub as u64);
+        after.push_varint(row.version as u64);
+        let mut last = FieldBuffer::default();
         // A tombstone has the version 0, and neither a creation nor a lease.
         if row.version != 0 {
-            encode_varint((row.revision.main - row.create_revision) as u64, out);
-            encode_varint(row.lease as u64, out);
+            last.push_varint((row.revision.main - row.create_revision) as u64);
+            last.push_varint(row.lease as u64);
         }
-        encode_varint(u64::from(row.stored_bytes), out);
+        last.push_varint(u64::from(row.stored_bytes));
+        for part in [&before, &key[shared..], &after, &last] {
+            self.bytes.extend_from_slice(part);
+        }
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(&key[shared..]);
     }
@@ -205,8 +209,11 @@ fn decode_row(
     })
 }
 
+#[inline]
 fn read_varint(rest: &mut &[u8]) -> Option<u64> {
-    decode_varint(rest).ok()
+    let number;
+    (number, *rest) = split_varint(rest)?;
+    Some(number)
 }
 
 #[cfg(test)]

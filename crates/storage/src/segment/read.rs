@@ -3,7 +3,8 @@
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
-use prost::encoding::{decode_varint, encoded_len_varint};
+use kvorum_proto::split_varint;
+use prost::encoding::encoded_len_varint;
 
 use super::error::{SegmentDamage, SegmentDamageKind};
 use super::keys::KeyTableCursor;
@@ -157,6 +158,7 @@ impl Segment {
     ///
     /// If `row` is out of bounds.
     #[must_use]
+    #[inline]
     pub fn revision_at(&self, row: usize) -> ChangeRevision {
         let at = self.row_offset(row);
         ChangeRevision {
@@ -295,11 +297,13 @@ impl Segment {
     /// # Panics
     ///
     /// If `row` is out of bounds.
+    #[inline]
     pub fn borrow_row(&self, row: usize) -> Result<(ChangeRevision, &[u8]), SegmentDamage> {
         let (revision, _, encoded) = self.verify_and_parse_frame(row)?;
         Ok((revision, encoded))
     }
 
+    #[inline(always)]
     fn verify_and_parse_frame(
         &self,
         row: usize,
@@ -325,8 +329,7 @@ impl Segment {
                 },
             ));
         }
-        let mut rest = content;
-        let frees_bytes = decode_varint(&mut rest).map_err(|_| self.malformed_frame(row))?;
+        let (frees_bytes, rest) = split_varint(content).ok_or_else(|| self.malformed_frame(row))?;
         Ok((revision, frees_bytes, rest))
     }
 
@@ -340,13 +343,14 @@ impl Segment {
     /// # Panics
     ///
     /// If `row` is out of bounds.
+    #[inline]
     pub fn borrow_row_unverified(
         &self,
         row: usize,
     ) -> Result<(ChangeRevision, &[u8]), SegmentDamage> {
         let revision = self.revision_at(row);
-        let mut rest = self.raw_frame(row)?.split_at(CHECKSUM_BYTES).1;
-        let _frees_bytes = decode_varint(&mut rest).map_err(|_| self.malformed_frame(row))?;
+        let content = &self.raw_frame(row)?[CHECKSUM_BYTES..];
+        let (_, rest) = split_varint(content).ok_or_else(|| self.malformed_frame(row))?;
         Ok((revision, rest))
     }
 
@@ -443,6 +447,7 @@ impl Segment {
     }
 
     /// Prefetches the changes for a scan that has come to `row`, which must exist, and as many bytes of the revision table.
+    #[inline]
     pub fn prefetch_for_scan(&self, ahead: &mut ReadAhead, row: usize) {
         if let Some(frames) = ahead.advance_to(self.frame_offset(row)) {
             let rows = self.row_offset(row);
@@ -457,6 +462,7 @@ impl Segment {
     }
 
     /// Returns a row's checksum and content without verifying them.
+    #[inline]
     pub(super) fn raw_frame(&self, row: usize) -> Result<&[u8], SegmentDamage> {
         // The offsets were checked on open, but a mapped file can be corrupted later.
         match self.bytes().get(self.frames_of(row..row + 1)) {
@@ -510,6 +516,7 @@ impl Segment {
         u64_at(self.bytes(), sums_offset + block * SUM_BYTES)
     }
 
+    #[inline]
     fn row_offset(&self, row: usize) -> usize {
         assert!(
             row < self.rows,
@@ -519,6 +526,7 @@ impl Segment {
     }
 
     /// The bytes of the file that hold the changes in `rows`.
+    #[inline]
     fn frames_of(&self, rows: Range<usize>) -> Range<usize> {
         let offset = |row| match row == self.rows {
             true => self.rows_offset,
@@ -527,16 +535,19 @@ impl Segment {
         offset(rows.start)..offset(rows.end)
     }
 
+    #[inline]
     pub(super) fn frame_offset(&self, row: usize) -> usize {
         u32_at(self.bytes(), self.row_offset(row) + 12) as usize
     }
 
+    #[cold]
     fn malformed_frame(&self, row: usize) -> SegmentDamage {
         let ChangeRevision { main, sub } = self.revision_at(row);
         let fault = SegmentDamageKind::Frame { main, sub };
         self.damage_at(self.frame_offset(row), fault)
     }
 
+    #[cold]
     pub(super) fn damage_at(&self, offset: usize, fault: SegmentDamageKind) -> SegmentDamage {
         SegmentDamage {
             segment: self.id,
@@ -546,12 +557,14 @@ impl Segment {
     }
 }
 
+#[inline]
 pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     let mut number = [0; 4];
     number.copy_from_slice(&bytes[at..at + 4]);
     u32::from_le_bytes(number)
 }
 
+#[inline]
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     let mut number = [0; 8];
     number.copy_from_slice(&bytes[at..at + 8]);
