@@ -5,20 +5,29 @@
 //! it builds the index in key order, and skips the records that etcd's compaction had yet to remove.
 //!
 //! A frame tells how much a compaction past it frees, and the image how much is in use. Both follow from each key's
-//! previous record, which a [`KeyMap`] remembers.
+//! previous record, which a [`KeyMap`] remembers. That map is much larger than the CPU's cache, so records wait in a small
+//! batch, and their keys are looked up together.
+
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kvorum_proto::ids::LeaseId;
-use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentBuilder, SegmentId};
+use kvorum_storage::segment::{HISTORY_SEGMENT_BYTES, SegmentBuilder, SegmentEntry, SegmentId};
 use thiserror::Error;
 
 use crate::btree::KeyRef;
-use crate::record::{put_parts, segment_entry, tombstone_parts};
+use crate::key_map::Fingerprint;
+use crate::record::{bytes_field_len, length_as_u32, put_parts, tombstone_parts};
 use crate::size::{RECORD_OVERHEAD_BYTES, bytes_freed_past};
 use crate::store::Store;
 use crate::{
     DbSize, KeyMap, KvRecord, PairRef, REVISION_FIRST, Revision, SegmentEncoder, StoreImage,
 };
+
+/// A batch ends at this many records, or bytes.
+const BATCH_RECORDS: usize = 32;
+const BATCH_BYTES: usize = 32 << 10;
 
 /// Reasons a record cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -52,8 +61,25 @@ pub struct StoreImporter {
     image: StoreImage,
     /// The newest record of each key, if a later one may free it.
     previous: KeyMap<PreviousRecord>,
+    /// The revision of the last record that was pushed, and of the last one that is in a run.
+    last_pushed: Option<Revision>,
     last: Option<Revision>,
+    batch: Vec<BatchedRecord>,
+    /// The encodings of the records in `batch`.
     encoded: Vec<u8>,
+    finished: VecDeque<SegmentEncoder>,
+}
+
+#[derive(Debug)]
+struct BatchedRecord {
+    at: Revision,
+    fingerprint: Fingerprint,
+    /// Where it is in [`StoreImporter::encoded`].
+    position: Range<usize>,
+    key_bytes: usize,
+    /// Its create revision, version and lease. All are 0 for a tombstone.
+    numbers: [i64; 3],
+    record: PreviousRecord,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -86,12 +112,15 @@ impl StoreImporter {
                 next_segment: first_segment,
             },
             previous: KeyMap::default(),
+            last_pushed: None,
             last: None,
+            batch: Vec::with_capacity(BATCH_RECORDS),
             encoded: Vec::new(),
+            finished: VecDeque::new(),
         }
     }
 
-    /// Adds the next record. If that begins a segment, it returns the one before, for the caller to write.
+    /// Adds the next record. Afterwards, [`Self::take_segment`] may have more.
     ///
     /// # Errors
     ///
@@ -101,33 +130,93 @@ impl StoreImporter {
         at: Revision,
         is_tombstone: bool,
         pair: &PairRef<'_>,
-    ) -> Result<Option<SegmentEncoder>, RecordImportError> {
-        check_record(self.last, (at, is_tombstone), pair)?;
-        let finished = self.should_end_run_before(at).then(|| self.end_run());
-        self.last = Some(at);
-        self.encoded.clear();
+    ) -> Result<(), RecordImportError> {
+        check_record(self.last_pushed, (at, is_tombstone), pair)?;
+        self.last_pushed = Some(at);
+        let start = self.encoded.len();
         let append = |parts: &[&[u8]]| {
             for part in parts {
                 self.encoded.extend_from_slice(part);
             }
         };
-        match is_tombstone {
-            true => tombstone_parts(pair.key, at.main, append),
-            false => put_parts(KeyRef::from_slice(pair.key), pair, append),
+        let (numbers, stored_bytes) = if is_tombstone {
+            tombstone_parts(pair.key, at.main, append);
+            ([0; 3], bytes_field_len(pair.key.len()))
+        } else {
+            put_parts(KeyRef::from_slice(pair.key), pair, append);
+            // The empty put of a raised revision has no version, but is no tombstone.
+            let numbers = [pair.create_revision, pair.version.max(1), pair.lease];
+            (numbers, self.encoded.len() - start)
+        };
+        self.batch.push(BatchedRecord {
+            at,
+            fingerprint: self.previous.fingerprint(pair.key),
+            position: start..self.encoded.len(),
+            key_bytes: pair.key.len(),
+            numbers,
+            record: PreviousRecord {
+                stored_bytes: length_as_u32(stored_bytes),
+                is_tombstone,
+            },
+        });
+        if self.batch.len() == BATCH_RECORDS || self.encoded.len() >= BATCH_BYTES {
+            self.add_batch_to_runs();
         }
-        let mut entry = segment_entry(at, &self.encoded, 0);
-        let record = PreviousRecord {
-            stored_bytes: entry.stored_bytes,
-            is_tombstone,
+        Ok(())
+    }
+
+    /// Returns the oldest segment that is complete, for the caller to write.
+    pub fn take_segment(&mut self) -> Option<SegmentEncoder> {
+        self.finished.pop_front()
+    }
+
+    fn add_batch_to_runs(&mut self) {
+        let (mut batch, mut encoded) = (
+            std::mem::take(&mut self.batch),
+            std::mem::take(&mut self.encoded),
+        );
+        let mut previous = [None; BATCH_RECORDS];
+        for (previous, it) in previous.iter_mut().zip(&batch) {
+            // Watchers may still ask for a delete at the compacted revision, so that counts until the next compaction.
+            let may_be_freed = !it.record.is_tombstone || it.at.main == self.image.compact_revision;
+            let record = may_be_freed.then_some(it.record);
+            *previous = self.previous.set_by_fingerprint(it.fingerprint, record);
+        }
+        for (record, previous) in batch.drain(..).zip(previous) {
+            self.add_to_run(&record, &encoded[record.position.clone()], previous);
+        }
+        encoded.clear();
+        (self.batch, self.encoded) = (batch, encoded);
+    }
+
+    fn add_to_run(
+        &mut self,
+        batched: &BatchedRecord,
+        encoded: &[u8],
+        previous: Option<PreviousRecord>,
+    ) {
+        let &BatchedRecord { at, record, .. } = batched;
+        if self.should_end_run_before(at) {
+            self.end_run();
+        }
+        self.last = Some(at);
+        let (key_end, [create_revision, version, lease]) =
+            (bytes_field_len(batched.key_bytes), batched.numbers);
+        let mut entry = SegmentEntry {
+            revision: at,
+            key: &encoded[key_end - batched.key_bytes..key_end],
+            create_revision,
+            version,
+            lease,
+            stored_bytes: record.stored_bytes,
+            frees_bytes: 0,
+            encoded,
         };
         let (compacted, in_use) = (
             self.image.compact_revision,
             &mut self.image.sizes.in_use_bytes,
         );
-        // Watchers may still ask for a delete at the compacted revision, so that counts until the next compaction.
-        let is_kept = !is_tombstone || at.main >= compacted;
-        let may_be_freed = !is_tombstone || at.main == compacted;
-        let previous = self.previous.set(pair.key, may_be_freed.then_some(record));
+        let is_kept = !record.is_tombstone || at.main >= compacted;
         *in_use += u64::from(is_kept) * record.quota_bytes();
         if at.main <= compacted {
             *in_use -= previous.map_or(0, PreviousRecord::quota_bytes);
@@ -146,14 +235,14 @@ impl StoreImporter {
         });
         builder.push(&entry);
         *records += 1;
-        Ok(finished.flatten())
     }
 
-    /// Returns the last segment, and the image that lists all. `compacted` is the revision of [`Self::new`], or a lower
+    /// Returns the remaining segments, and the image that lists all. `compacted` is the revision of [`Self::new`], or a lower
     /// one that is still above all puts and deletes.
-    pub fn finish(mut self, compacted: i64) -> (Option<SegmentEncoder>, StoreImage) {
-        let (finished, last) = (self.end_run(), self.last.unwrap_or_default());
-        let mut image = self.image;
+    pub fn finish(mut self, compacted: i64) -> (Vec<SegmentEncoder>, StoreImage) {
+        self.add_batch_to_runs();
+        self.end_run();
+        let (mut image, last) = (self.image, self.last.unwrap_or_default());
         assert!(
             compacted == image.compact_revision
                 || (last.main..image.compact_revision).contains(&compacted),
@@ -162,7 +251,7 @@ impl StoreImporter {
         image.compact_revision = compacted;
         image.current_revision = REVISION_FIRST.max(last.main).max(compacted);
         image.sizes.total_bytes = image.sizes.in_use_bytes;
-        (finished, image)
+        (self.finished.into(), image)
     }
 
     /// Compacted records get segments of their own, whose hashes a later compaction can keep.
@@ -177,12 +266,11 @@ impl StoreImporter {
                 || (last.main..next.main).contains(&self.image.compact_revision))
     }
 
-    fn end_run(&mut self) -> Option<SegmentEncoder> {
-        let (builder, _) = self.run.take()?;
-        Some(SegmentEncoder::from_builder(
-            *self.image.segments.last()?,
-            builder,
-        ))
+    fn end_run(&mut self) {
+        if let (Some((builder, _)), Some(id)) = (self.run.take(), self.image.segments.last()) {
+            self.finished
+                .push_back(SegmentEncoder::from_builder(*id, builder));
+        }
     }
 }
 

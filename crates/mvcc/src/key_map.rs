@@ -12,7 +12,8 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
-type Fingerprint = [u32; 3];
+/// Stands for a key in the map that has computed it.
+pub(crate) type Fingerprint = [u32; 3];
 
 /// Maps keys to values, but cannot list the keys.
 #[derive(Debug)]
@@ -33,7 +34,16 @@ impl<V> Default for KeyMap<V> {
 impl<V> KeyMap<V> {
     /// Sets the value of `key`, or removes it for `None`. Returns the value before.
     pub fn set(&mut self, key: &[u8], value: Option<V>) -> Option<V> {
-        let wanted = self.fingerprint(key);
+        self.set_by_fingerprint(self.fingerprint(key), value)
+    }
+
+    /// Like [`Self::set`]. In a loop that does nothing else, the cache misses of several calls overlap.
+    #[inline]
+    pub(crate) fn set_by_fingerprint(
+        &mut self,
+        wanted: Fingerprint,
+        value: Option<V>,
+    ) -> Option<V> {
         let entry = self.table.entry(
             position(wanted),
             |(other, _)| *other == wanted,
@@ -73,7 +83,7 @@ impl<V> KeyMap<V> {
     }
 
     /// Hashes the key, and then the key with one more byte. That reads it only once.
-    fn fingerprint(&self, key: &[u8]) -> Fingerprint {
+    pub(crate) fn fingerprint(&self, key: &[u8]) -> Fingerprint {
         let mut hasher = self.secret.build_hasher();
         hasher.write(key);
         let first = hasher.finish();

@@ -28,6 +28,8 @@ enum SegmentSource {
     Run(RunEncoder),
     /// Likewise, for a run with a large revision.
     PackedRun(Box<PackedRunEncoder>),
+    /// The frames of an import, whose tables are still to be encoded. `None` after the last chunk.
+    Imported(Option<Box<SegmentBuilder>>),
     /// Merges the live records of several existing segments.
     Merge(Box<LiveRecordMerge>),
     /// Copies a finished segment file, which may have had another ID.
@@ -82,9 +84,8 @@ impl SegmentEncoder {
         SegmentEncoder { id, source }
     }
 
-    pub(crate) fn from_builder(id: SegmentId, mut builder: SegmentBuilder) -> Self {
-        let parts = [builder.take_chunk(), Bytes::new(), builder.finish()];
-        let source = SegmentSource::File { scrub: None, parts };
+    pub(crate) fn from_builder(id: SegmentId, builder: SegmentBuilder) -> Self {
+        let source = SegmentSource::Imported(Some(Box::new(builder)));
         SegmentEncoder { id, source }
     }
 
@@ -156,6 +157,7 @@ impl SegmentEncoder {
         match &mut self.source {
             SegmentSource::Run(run) => Ok(run.next_chunk(self.id, budget_bytes)),
             SegmentSource::PackedRun(run) => Ok(run.next_chunk(budget_bytes)),
+            SegmentSource::Imported(builder) => Ok(frames_then_tables(builder)),
             SegmentSource::Merge(merge) => merge.next_chunk(budget_bytes),
             SegmentSource::File { scrub, parts } => {
                 verify_then_copy_chunk(scrub, parts, budget_bytes)
@@ -230,6 +232,19 @@ impl RunEncoder {
         let whole = self.builder.take().map(|builder| builder.finish());
         SegmentChunk::Last(whole.unwrap_or_default())
     }
+}
+
+/// The disk can write the frames while the keys are sorted.
+fn frames_then_tables(builder: &mut Option<Box<SegmentBuilder>>) -> SegmentChunk {
+    let mut building = builder
+        .take()
+        .expect("segment encoder called after its last chunk");
+    let frames = building.take_chunk();
+    if frames.is_empty() {
+        return SegmentChunk::Last(building.finish());
+    }
+    *builder = Some(building);
+    SegmentChunk::Chunk(frames)
 }
 
 /// Returns the next chunk of a copied segment. Chunks are empty until the whole segment is verified.

@@ -241,7 +241,7 @@ impl<V: Vfs> StateJobExecutor<V> {
         observer: &mut impl JobObserver,
     ) -> Result<StateJobDone, CheckpointFileError> {
         let id = image.id();
-        if self.write_file(image, observer)?.is_none() {
+        if !self.write_file(image, observer)? {
             return Ok(StateJobDone::Written { id, segment: None });
         }
         let segment = retry_while_short(observer, || self.directory.sync_and_open_segment(id))?;
@@ -253,26 +253,12 @@ impl<V: Vfs> StateJobExecutor<V> {
         })
     }
 
-    /// Writes and opens a segment without waiting for the disk. The caller must sync it and the directory before a
-    /// manifest lists it. Returns `None` if it turned out empty.
-    pub(super) fn write_segment_unsynced(
-        &self,
-        image: SegmentEncoder,
-    ) -> Result<Option<Segment>, CheckpointFileError> {
-        let id = image.id();
-        let Some(rest) = self.write_file(image, &mut ThrottlingObserver(|_| ()))? else {
-            return Ok(None);
-        };
-        self.directory.start_writeback(id, rest)?;
-        self.directory.map_segment(id).map(Some)
-    }
-
-    /// Returns the offset from which on the disk has not been asked to write the file, or `None` if there is no file.
+    /// Returns false if there is no file, because the segment turned out empty.
     fn write_file(
         &self,
         mut image: SegmentEncoder,
         observer: &mut impl JobObserver,
-    ) -> Result<Option<u64>, CheckpointFileError> {
+    ) -> Result<bool, CheckpointFileError> {
         let id = image.id();
         let (mut offset, mut unsynced, mut synced_offset) = (0, 0, 0);
         loop {
@@ -281,7 +267,7 @@ impl<V: Vfs> StateJobExecutor<V> {
             let (bytes, is_last) = match step {
                 SegmentChunk::Chunk(bytes) => (bytes, false),
                 SegmentChunk::Last(bytes) => (bytes, true),
-                SegmentChunk::Empty => return Ok(None),
+                SegmentChunk::Empty => return Ok(false),
             };
             for chunk in bytes.chunks(STEP_BYTES) {
                 let mut is_retry = false;
@@ -317,7 +303,7 @@ impl<V: Vfs> StateJobExecutor<V> {
                 observer.on_bytes_written(0);
             }
             if is_last {
-                return Ok(Some(offset - unsynced as u64));
+                return Ok(true);
             }
         }
     }

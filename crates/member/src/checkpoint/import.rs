@@ -79,26 +79,41 @@ impl<V: Vfs> ImportedDatabase<V> {
         );
         let mut writer = SegmentWriter::new(directory.clone(), options);
         let (mut reader, mut records) = (KeyBucketReader::new(file, "Importing the database")?, 0);
-        while let Some(record) = reader.next()? {
-            writer.write(importer.push(record.revision, record.is_tombstone, &record.pair)?)?;
+        let mut read_run = || loop {
+            if let Some(run) = importer.take_segment() {
+                return Ok::<_, ImportError>(Some(run));
+            }
+            let Some(record) = reader.next()? else {
+                return Ok(None);
+            };
+            importer.push(record.revision, record.is_tombstone, &record.pair)?;
             records += 1;
+        };
+        let mut next = read_run()?;
+        while let Some(run) = next {
+            // A running member has memory for only one run.
+            next = if options.is_member_running {
+                writer.write(run)?;
+                read_run()?
+            } else {
+                let (written, next) = directory.vfs().overlap(|| writer.write(run), &mut read_run);
+                written.and(next)?
+            };
         }
         if is_bumped {
             let raised = reader.last_revision().saturating_add(options.bump_revision);
-            writer.write(importer.push(
-                Revision::start_of(raised),
-                false,
-                &PairRef::default(),
-            )?)?;
+            importer.push(Revision::start_of(raised), false, &PairRef::default())?;
             compacted = compacted.max(raised);
         }
         let (last, image) = importer.finish(compacted);
-        writer.write(last)?;
+        for run in last {
+            writer.write(run)?;
+        }
         Ok(Self {
             directory,
             metadata,
             image,
-            segments: writer.finish()?,
+            segments: writer.segments,
             records,
         })
     }
@@ -150,12 +165,10 @@ impl<V: Vfs> ImportedDatabase<V> {
     }
 }
 
-/// The disk writes each segment while the next run is filled. A running member syncs them at once instead, because it
-/// must learn of a full disk from the sync, and not from a file that reads back damaged.
+/// Makes one segment after the other durable.
 struct SegmentWriter<V> {
     executor: StateJobExecutor<V>,
     options: ImportOptions,
-    /// Only the last one may be unsynced.
     segments: Vec<Segment>,
 }
 
@@ -170,37 +183,17 @@ impl<V: Vfs> SegmentWriter<V> {
         }
     }
 
-    fn write(&mut self, encoder: Option<SegmentEncoder>) -> Result<(), ImportError> {
-        let Some(encoder) = encoder else {
-            return Ok(());
-        };
+    fn write(&mut self, encoder: SegmentEncoder) -> Result<(), ImportError> {
         if self.options.is_member_running {
             let run_bytes = self.options.run_bytes;
             let stored_bytes = self.segments.len() as u64 * run_bytes;
             let space = self.executor.directory().disk_space()?;
             disk_space::check_space_for_snapshot(space, stored_bytes, run_bytes)?;
-            let job = StateJob::Store(StoreJob::Write(encoder));
-            if let StateJobDone::Written { segment, .. } = self.executor.run(job, |_| ())? {
-                self.segments.extend(segment);
-            }
-        } else {
-            self.sync_last()?;
-            self.segments
-                .extend(self.executor.write_segment_unsynced(encoder)?);
+        }
+        let job = StateJob::Store(StoreJob::Write(encoder));
+        if let StateJobDone::Written { segment, .. } = self.executor.run(job, |_| ())? {
+            self.segments.extend(segment);
         }
         Ok(())
-    }
-
-    fn sync_last(&self) -> Result<(), CheckpointFileError> {
-        (self.segments.last()).map_or(Ok(()), |it| self.executor.directory().sync_segment(it.id()))
-    }
-
-    /// Makes the files and their names durable.
-    fn finish(self) -> Result<Vec<Segment>, CheckpointFileError> {
-        if !self.options.is_member_running && !self.segments.is_empty() {
-            self.sync_last()?;
-            self.executor.directory().sync_directory()?;
-        }
-        Ok(self.segments)
     }
 }

@@ -564,8 +564,9 @@ impl StoreHarness {
         } in file
         {
             let pair = PairRef::decode(stored).expect("valid protobuf");
-            let taken = importer.push(Revision { main, sub }, value.is_none(), &pair);
-            segments.extend(taken.expect("our own records are valid"));
+            let pushed = importer.push(Revision { main, sub }, value.is_none(), &pair);
+            pushed.expect("our own records are valid");
+            segments.extend(importer.take_segment());
         }
         let (last, image) = importer.finish(model.compacted);
         *disk = FakeSegmentDisk::default();

@@ -51,6 +51,11 @@ impl<V: Vfs> CheckpointDir<V> {
         &self.path
     }
 
+    /// The file system that the directory is on.
+    pub fn vfs(&self) -> &V {
+        &self.vfs
+    }
+
     /// Returns the free and total space of the directory's file system.
     ///
     /// # Errors
@@ -377,12 +382,7 @@ impl<V: Vfs> CheckpointDir<V> {
         Ok(())
     }
 
-    /// Opens a completely written segment, which need not be durable yet.
-    ///
-    /// # Errors
-    ///
-    /// [`CheckpointFileError`] on an I/O error, or if the file reads back corrupt.
-    pub fn map_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
+    fn map_segment(&self, id: SegmentId) -> Result<Segment, CheckpointFileError> {
         let name = self.segment_path(id);
         let file = self.open(&name, OpenMode::Read)?;
         let map = file

@@ -128,6 +128,16 @@ pub trait Vfs: Clone + Send + 'static {
     fn sync_directory(&self, directory: &Path) -> io::Result<()>;
     /// Says that `path` must lead to `file` for as long as that is open; see [`OsVfs::find_replaced_file`].
     fn watch_file(&self, _path: &Path, _file: &mut Self::File) {}
+    /// Runs `writing` and `other`, which must not depend on each other. A real disk gets a thread for `writing`, and a
+    /// simulated one runs it first.
+    fn overlap<A: Send, B>(
+        &self,
+        writing: impl FnOnce() -> A + Send,
+        other: impl FnOnce() -> B,
+    ) -> (A, B) {
+        (writing(), other())
+    }
+
     /// Returns the space on the directory's file system. Unlimited by default.
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let _ = directory;

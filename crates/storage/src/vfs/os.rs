@@ -271,6 +271,21 @@ impl Vfs for OsVfs {
         file.watcher = Some((self.clone(), self.watched.add(path, &file.file)));
     }
 
+    fn overlap<A: Send, B>(
+        &self,
+        writing: impl FnOnce() -> A + Send,
+        other: impl FnOnce() -> B,
+    ) -> (A, B) {
+        std::thread::scope(|scope| {
+            let (writer, other) = (scope.spawn(writing), other());
+            let written = writer.join();
+            (
+                written.unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                other,
+            )
+        })
+    }
+
     fn disk_space(&self, directory: &Path) -> io::Result<DiskSpace> {
         let disk = self.stat_file_system(directory)?;
         Ok(DiskSpace {
