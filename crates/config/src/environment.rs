@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
+use std::sync::LazyLock;
 
 use super::flags::{self, ServerFlag};
 use super::names::{self, SettingName};
@@ -30,6 +31,22 @@ const VERSION: &str = "ETCD_VERSION";
 /// Environment variables that are not flags. etcd reads them but still warns that they are unrecognized; we
 /// do not warn.
 const NON_FLAG_VARIABLES: [&str; 1] = ["ETCD_UNSUPPORTED_ARCH"];
+
+/// Each variable of the process is compared with all of these, and Kubernetes may set thousands.
+static KNOWN_VARIABLES: LazyLock<Vec<KnownVariable>> = LazyLock::new(|| {
+    Vec::from_iter(flags::all().map(|flag| KnownVariable {
+        flag,
+        name: flag.env_var_name(),
+        letters: spelling::lowercase_alphanumerics(&flag.env_var_name()),
+    }))
+});
+
+struct KnownVariable {
+    flag: &'static ServerFlag,
+    name: String,
+    /// The name without case and separators.
+    letters: String,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct ParsedEnvironment {
@@ -186,19 +203,21 @@ fn report_shadowed_and_unknown_variables(
 /// one-letter typo also matches for paths, where a mistake is most costly; other near matches may belong to
 /// other software. Kvorum's own variables belong to nobody else, so they match more loosely.
 fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
+    let letters = spelling::lowercase_alphanumerics(variable);
+    let is_match = |known: &&KnownVariable| {
+        known.name != variable
+            && (letters == known.letters
+                || matches!(known.flag.kind, FlagValueType::Path(_))
+                    && spelling::is_within_typos(&letters, &known.letters, 1)
+                || known.flag.name.starts_with("kvorum-")
+                    && is_near_own_variable((variable, &letters), known))
+    };
+    let is_current = |it: &&KnownVariable| !it.flag.help.is_empty() && it.flag.name != "version";
+    let found = KNOWN_VARIABLES.iter().filter(is_current).find(is_match)?;
     let is_retired = retired::FLAGS.iter().any(|name| {
         spelling::eq_ignoring_case_and_separators(variable, &format!("{PREFIX}{name}"))
     });
-    let is_match = |flag: &&ServerFlag| {
-        let expected = flag.env_var_name();
-        expected != variable
-            && (spelling::eq_ignoring_case_and_separators(variable, &expected)
-                || matches!(flag.kind, FlagValueType::Path(_))
-                    && spelling::is_within_typos(variable, &expected, 1)
-                || flag.name.starts_with("kvorum-") && is_near_own_variable(variable, &expected))
-    };
-    let current = || flags::all().filter(|flag| !flag.help.is_empty() && flag.name != "version");
-    (!is_retired).then(|| current().find(is_match)).flatten()
+    (!is_retired).then_some(found.flag)
 }
 
 /// A backup that is off, or too short, shows only when it is needed.
@@ -210,15 +229,14 @@ fn is_unknown_backup_variable(variable: &str) -> bool {
 }
 
 fn is_known_variable(variable: &str) -> bool {
-    flags::all().any(|flag| flag.env_var_name() == variable)
+    KNOWN_VARIABLES.iter().any(|it| it.name == variable)
 }
 
-fn is_near_own_variable(variable: &str, expected: &str) -> bool {
-    let without_prefix = expected.trim_start_matches(PREFIX);
-    let is_near = spelling::is_within_typos(variable, expected, 2)
-        || spelling::eq_ignoring_case_and_separators(variable, without_prefix)
+fn is_near_own_variable((variable, letters): (&str, &str), known: &KnownVariable) -> bool {
+    let without_prefix = known.name.trim_start_matches(PREFIX);
+    let is_near = spelling::is_within_typos(letters, &known.letters, 2)
+        || known.letters.strip_prefix("etcd") == Some(letters)
         // A word too many, such as `EXPERIMENTAL_`, must not quietly turn a setting off.
         || variable.starts_with(PREFIX) && variable.ends_with(without_prefix);
-    // The search of all flags comes last: Kubernetes may set thousands of variables.
     is_near && !is_known_variable(variable)
 }

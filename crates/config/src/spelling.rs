@@ -32,21 +32,16 @@ pub(super) fn eq_ignoring_case_and_separators(one: &str, other: &str) -> bool {
     lowercase_alphanumerics(one) == lowercase_alphanumerics(other)
 }
 
-/// A typo is one missing, extra, wrong or transposed letter. Case and separators are ignored.
-pub(super) fn is_within_typos(one: &str, other: &str, count: usize) -> bool {
-    edit_distance(
-        &lowercase_alphanumerics(one),
-        &lowercase_alphanumerics(other),
-        count,
-    )
-    .is_some()
-}
-
 pub(super) fn lowercase_alphanumerics(name: &str) -> String {
     name.chars()
         .filter(|letter| letter.is_alphanumeric())
         .flat_map(char::to_lowercase)
         .collect()
+}
+
+/// A typo is one missing, extra, wrong or transposed letter. Both names are results of [`lowercase_alphanumerics`].
+pub(super) fn is_within_typos(one: &str, other: &str, count: usize) -> bool {
+    edit_distance(one, other, count).is_some()
 }
 
 /// The edit distance between two names, if it is at most `allowed`. Counts insertions, deletions, substitutions and
@@ -93,7 +88,7 @@ mod tests {
             "ETCD_DATA_DRI",
             "ETCD_DATA_DIR"
         ));
-        assert!(is_within_typos("ETCD_DATA_DRI", "ETCD_DATA_DIR", 1));
-        assert!(!is_within_typos("ETCD_BASE_DIR", "ETCD_DATA_DIR", 1));
+        assert!(is_within_typos("etcddatadri", "etcddatadir", 1));
+        assert!(!is_within_typos("etcdbasedir", "etcddatadir", 1));
     }
 }
