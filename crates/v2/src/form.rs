@@ -95,7 +95,7 @@ impl<'a> FormParams<'a> {
             .into_iter()
             .chain([request.query.as_bytes()]);
         let mut pairs = Vec::new();
-        for pair in sources.flat_map(|source| source.split(|byte| *byte == b'&')) {
+        for pair in sources.flat_map(split_pairs) {
             if pairs.len() > PARAMETERS_MAX {
                 return Err(V2ErrorCode::InvalidForm
                     .with_cause("too many parameters in the query string or form"));
@@ -137,6 +137,14 @@ impl<'a> FormParams<'a> {
             |_| V2ErrorCode::InvalidField.with_cause(format!("invalid value for \"{name}\""));
         Ok(self.parse_optional_flag(name).map_err(invalid)? == Some(true))
     }
+}
+
+/// A value may have a megabyte, which the standard library would search byte by byte.
+fn split_pairs(source: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let ends = memchr::memchr_iter(b'&', source).chain([source.len()]);
+    ends.scan(0, |start, end| {
+        Some(&source[std::mem::replace(start, end + 1)..end])
+    })
 }
 
 /// The content type without its parameters.

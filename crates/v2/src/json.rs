@@ -15,6 +15,9 @@ use crate::clock;
 const CHUNK_BYTES: usize = 128 << 10;
 const CHUNK_NODES_MAX: usize = 1000;
 
+/// The size of a response without long keys or values.
+const USUAL_BYTES: usize = 384;
+
 /// Encodes the JSON response to a v2 write or watch.
 pub(crate) fn encode_event(event: &V2Event) -> Bytes {
     let now = if event.time == 0 {
@@ -23,6 +26,12 @@ pub(crate) fn encode_event(event: &V2Event) -> Bytes {
         event.time
     };
     let mut out = JsonLineWriter::for_action(event.action().name());
+    let values = [&event.node]
+        .into_iter()
+        .chain(&event.previous)
+        .flat_map(|it| &it.value);
+    out.0
+        .reserve(USUAL_BYTES + values.map(Bytes::len).sum::<usize>());
     for (name, node) in [
         ("node", Some(&event.node)),
         ("prevNode", event.previous.as_ref()),
@@ -149,7 +158,6 @@ struct JsonLineWriter(Vec<u8>);
 
 impl JsonLineWriter {
     fn new() -> Self {
-        const USUAL_BYTES: usize = 384;
         let mut out = Self(Vec::with_capacity(USUAL_BYTES));
         out.write_raw("{");
         out

@@ -44,6 +44,18 @@ impl<'a> Candidate<'a> {
     }
 }
 
+fn result_channel(
+    client: Option<std::net::IpAddr>,
+) -> (
+    ProposalWaiter,
+    impl Future<Output = Result<ApplyResponse, RequestError>>,
+) {
+    let (sender, receiver) = oneshot::channel();
+    let callback = Box::new(move |outcome| _ = sender.send(outcome));
+    let result = async move { receiver.await.unwrap_or(Err(RequestError::Stopped)) };
+    (ProposalWaiter::Internal { callback, client }, result)
+}
+
 impl MemberHandle {
     /// Proposes a client's request at the end of `turn`; the response is encoded into `reply`. `message` has the
     /// client's bytes if they can go into the log unchanged.
@@ -74,35 +86,41 @@ impl MemberHandle {
         principal: Principal<'static>,
         payload: Payload,
     ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
-        self.propose_for_result(principal, None, payload, usize::MAX)
+        let (waiter, result) = result_channel(None);
+        self.propose_now(Candidate::internal(principal, payload, waiter));
+        result
     }
 
-    /// Immediately proposes a client's request. Its address is for the audit log and the history.
+    /// Proposes a client's request from a task that holds no lock. Its address is for the audit log and the history.
     pub fn propose_for_client(
         &self,
         principal: Principal<'_>,
         client: Option<std::net::IpAddr>,
         Admitted(payload): Admitted<'_>,
     ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
-        let bytes_max = self.0.settings.request_bytes_max;
-        self.propose_for_result(principal, client, payload.clone(), bytes_max)
+        let (waiter, result) = result_channel(client);
+        self.propose_in_own_turn(Candidate {
+            bytes_max: self.0.settings.request_bytes_max,
+            ..Candidate::internal(principal, payload.clone(), waiter)
+        });
+        result
     }
 
-    fn propose_for_result(
+    /// Proposes what the server has made of requests that it has admitted one by one, from a task that holds no lock.
+    pub fn propose_for_many_clients(
         &self,
-        principal: Principal<'_>,
-        client: Option<std::net::IpAddr>,
         payload: Payload,
-        bytes_max: usize,
     ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
-        let (sender, receiver) = oneshot::channel();
-        let callback = Box::new(move |outcome| _ = sender.send(outcome));
-        let waiter = ProposalWaiter::Internal { callback, client };
-        self.propose_now(Candidate {
-            bytes_max,
-            ..Candidate::internal(principal, payload, waiter)
+        let (waiter, result) = result_channel(None);
+        self.propose_in_own_turn(Candidate::internal(Principal::SERVER, payload, waiter));
+        result
+    }
+
+    /// Under light load, this thread then drives the state machines, as a connection's does.
+    fn propose_in_own_turn(&self, candidate: Candidate<'_>) {
+        self.run_in_new_turn(|turn| {
+            self.add_proposal_or_raise_quota_alarm(pending_commands_mut(turn), candidate);
         });
-        async move { receiver.await.unwrap_or(Err(RequestError::Stopped)) }
     }
 
     /// Immediately proposes a server-originated request that needs no permission.
