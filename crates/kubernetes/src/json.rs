@@ -13,7 +13,13 @@ use crate::value::Value;
 
 /// `depth` is that of the place where the document stands.
 pub(crate) fn decode(text: &[u8], depth: usize) -> Result<Value<'_>, DecodeError> {
-    let (mut input, is_too_deep) = (serde_json::Deserializer::from_slice(text), Cell::new(false));
+    let damaged = |cause: &dyn fmt::Display| DecodeError::Damaged {
+        format: "JSON",
+        cause: cause.to_string(),
+    };
+    // One check of all bytes is much faster than one for each string.
+    let text = str::from_utf8(text).map_err(|error| damaged(&error))?;
+    let (mut input, is_too_deep) = (serde_json::Deserializer::from_str(text), Cell::new(false));
     let reader = Reader {
         depth,
         is_too_deep: &is_too_deep,
@@ -22,10 +28,7 @@ pub(crate) fn decode(text: &[u8], depth: usize) -> Result<Value<'_>, DecodeError
     let value = value.and_then(|value| input.end().map(|()| value));
     value.map_err(|error| match is_too_deep.get() {
         true => DecodeError::TooDeep,
-        false => DecodeError::Damaged {
-            format: "JSON",
-            cause: error.to_string(),
-        },
+        false => damaged(&error),
     })
 }
 

@@ -30,6 +30,10 @@ pub type Field<'a> = (Cow<'a, str>, Value<'a>);
 impl<'a> Value<'a> {
     /// Sorts the fields. Of those with one name, the last wins, as in Go.
     pub fn map(mut fields: Vec<Field<'a>>) -> Self {
+        // Go writes the names of a map in order.
+        if fields.is_sorted_by(|one, other| compare_names(&one.0, &other.0).is_lt()) {
+            return Self::Map(fields);
+        }
         fields.sort_by(|one, other| compare_names(&one.0, &other.0));
         fields.dedup_by(|later, earlier| {
             let is_same = later.0 == earlier.0;

@@ -34,6 +34,7 @@ pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
     /// Returns the next field with its number, or `None` at the end.
+    #[inline]
     pub(crate) fn read(&mut self) -> Result<Option<(u32, Item<'a>)>, DecodeError> {
         if self.0.is_empty() {
             return Ok(None);
