@@ -106,3 +106,53 @@ fn history_tells_the_same_story_on_every_server_and_in_its_snapshot() {
         }
     }
 }
+
+/// The versions are read in batches, and one by one from the first row whose older version is compacted.
+#[test]
+fn long_history_pairs_each_row_with_its_own_versions() {
+    const OBJECTS: usize = 60;
+    for store in ALL_SERVERS.into_iter().filter_map(Store::start) {
+        let mut compacted = Value::Null;
+        for version in 1..=4 {
+            let lines = (0..OBJECTS).map(|number| {
+                let object = json!({"apiVersion": "v1", "kind": "Pod", "spec": format!("{number}.{version}")});
+                let key = format!("/registry/pods/many/{number:02}");
+                format!("{}\n", json!({"key": key, "value": object.to_string()}))
+            });
+            let mut import = etcdctl(&store.0.endpoint(), "import --overwrite");
+            let output = run_to_completion(&mut import, &String::from_iter(lines), LIMIT);
+            assert_eq!(output.code, Some(0), "{output:?}");
+            match version {
+                2 => compacted = store.json("get /none")["header"]["revision"].clone(),
+                3 => drop(store.run("del /registry/pods/many/07")),
+                _ => {}
+            }
+        }
+        store.run(&format!("compaction {compacted} --physical"));
+
+        let history = store.json("history -n many --kind pods --limit 0");
+        let rows = history["changes"].as_array().expect("a list");
+        let told = rows.iter().map(|row| &row["kubernetes"]);
+        let mut told = Vec::from_iter(told.map(|it| (&it["event"], &it["fields"][0])));
+        for version in [4, 3] {
+            for number in 0..OBJECTS {
+                let (old, new) = (
+                    format!("{number}.{}", version - 1),
+                    format!("{number}.{version}"),
+                );
+                let expected = match (version, number) {
+                    (4, 7) => (&json!("created"), &Value::Null),
+                    _ => (
+                        &json!("changed"),
+                        &json!({"path": "spec", "old": old, "new": new}),
+                    ),
+                };
+                assert_eq!(told.remove(0), expected);
+            }
+            if version == 4 {
+                assert_eq!(told.remove(0), (&json!("deleted"), &Value::Null));
+            }
+        }
+        assert!(told.iter().all(|(_, field)| field.is_null()), "{told:?}");
+    }
+}
