@@ -144,14 +144,14 @@ groups:
         annotations:
           summary: "The cluster was recovered from {{ $labels.instance }}, and may have lost writes."
       - alert: KvorumLowSpace
-        expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
+        expr: etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its quota."
       - alert: KvorumFullSoon
-        expr: predict_linear(etcd_mvcc_db_total_size_in_bytes[1h], 86400) > (etcd_server_quota_backend_bytes > 0)
+        expr: predict_linear(etcd_mvcc_db_total_size_in_use_in_bytes[1h], 86400) > (etcd_server_quota_backend_bytes > 0)
         for: 30m
         labels:
           severity: warning
