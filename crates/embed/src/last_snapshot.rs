@@ -6,6 +6,7 @@
 use kvorum_member::repair::{COPY_MARKER, create_marker};
 use kvorum_runtime::RunningMember;
 use kvorum_runtime::disk::data_directory::DataDirectory;
+use kvorum_storage::vfs::Vfs as _;
 
 /// In `member`.
 const FILE_NAME: &str = "last-snapshot.db";
@@ -26,6 +27,8 @@ pub(crate) fn save_if_wal_is_destroyed(
     let path = files.member.join(FILE_NAME);
     let unfinished = path.with_added_extension("part");
     let state = running.state_after_failure()?;
+    // An earlier attempt may have been cut short. If the file cannot be removed, saving reports that.
+    let _ = files.vfs.remove(&unfinished);
     let remedy = "If the other members have a quorum, replace this one. Otherwise";
     Some(
         match kvorum_snapshot::save(&files.vfs, state, &unfinished, &path) {

@@ -227,6 +227,7 @@ fn single_member_saves_its_data_when_its_wal_file_is_destroyed() {
         let file = member.join("wal/0000000000000000-0000000000000000.wal");
         let old = fs::read(&file).expect("a WAL file");
         let early = put_keys(&cluster, 20).expect("the member serves");
+        fs::write(member.join("last-snapshot.db.part"), "a leftover").expect("a directory");
         fault(&file, &old);
         let acknowledged = put_keys(&cluster, later_puts).unwrap_or(early);
         if later_puts == 0 {
