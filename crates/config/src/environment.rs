@@ -200,14 +200,14 @@ fn report_shadowed_and_unknown_variables(
 }
 
 /// Finds the flag that a misspelled environment variable refers to. Case and separators are ignored. A
-/// one-letter typo also matches for paths, where a mistake is most costly; other near matches may belong to
+/// one-letter typo also matches where a mistake is most costly; other near matches may belong to
 /// other software. Kvorum's own variables belong to nobody else, so they match more loosely.
 fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
     let letters = spelling::lowercase_alphanumerics(variable);
     let is_match = |known: &&KnownVariable| {
         known.name != variable
             && (letters == known.letters
-                || matches!(known.flag.kind, FlagValueType::Path(_))
+                || is_costly_to_miss(known.flag)
                     && spelling::is_within_typos(&letters, &known.letters, 1)
                 || known.flag.name.starts_with("kvorum-")
                     && is_near_own_variable((variable, &letters), known))
@@ -218,6 +218,14 @@ fn flag_for_misspelled_variable(variable: &str) -> Option<&'static ServerFlag> {
         spelling::eq_ignoring_case_and_separators(variable, &format!("{PREFIX}{name}"))
     });
     (!is_retired).then_some(found.flag)
+}
+
+/// Without such a setting, a member may start empty, found a second cluster, or let strangers in.
+fn is_costly_to_miss(flag: &ServerFlag) -> bool {
+    matches!(flag.kind, FlagValueType::Path(_))
+        || flag.name == "initial-cluster-state"
+        || flag.name.contains("cert-auth")
+        || flag.name.contains("cert-allowed")
 }
 
 /// A backup that is off, or too short, shows only when it is needed.
