@@ -79,7 +79,7 @@ impl HistoryScan {
             return self.read_events(range, *start).map(Some);
         }
         while !is_step_over() {
-            if self.index.advance(&self.view, self.turn_keys) {
+            if self.index.advance(&self.view, self.turn_keys)? {
                 return self.read_page(&self.index.found).map(Some);
             }
             if self.log.advance(&self.view, self.turn_keys)? {

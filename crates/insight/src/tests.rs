@@ -40,10 +40,7 @@ fn for_random_stores(check: impl Fn(&View, &[KvRecord], &mut Rng)) {
             }
             store.compact_step(5).unwrap();
             // The earlier view shares histories with the store, and must not show the last write.
-            let mut records: Vec<_> = earlier.records().map(Result::unwrap).collect();
-            records.retain(|it| {
-                !it.is_tombstone() || it.mod_revision().main > earlier.compact_revision()
-            });
+            let records: Vec<_> = earlier.records().map(Result::unwrap).collect();
             check(&earlier, &records, random);
         }
     }
@@ -62,8 +59,12 @@ fn usage_in_steps_equals_the_sum_of_records() {
             Folders::new(Bytes::new(), request.depth),
             BTreeMap::<_, UsageRow>::new(),
         );
+        // The deletes at the compacted revision do not count against the quota.
+        let counts =
+            |it: &&KvRecord| !it.is_tombstone() || it.mod_revision().main > view.compact_revision();
         for record in records
             .iter()
+            .filter(counts)
             .filter(|it| it.key().starts_with(&request.prefix))
         {
             let name = folders.folder_of(record.key(), request.prefix.len());

@@ -8,7 +8,7 @@ impl View {
     /// The keys of an interval, deleted ones included, each with its changes up to a revision, newest first.
     ///
     /// Changes that a running compaction has yet to remove are left out, so a key may have none. So are the
-    /// tombstones at the compacted revision.
+    /// tombstones at the compacted revision, which only the log has; see [`View::deletes_at_compaction`].
     pub fn kept_changes<'a>(
         &'a self,
         interval: &'a Interval,
@@ -34,18 +34,32 @@ impl View {
         })
     }
 
-    /// The same changes as [`View::kept_changes`] lists, but of all keys, from `start` on and oldest first.
+    /// The changes of [`View::kept_changes`] and [`View::deletes_at_compaction`], of all keys, from `start` on and oldest
+    /// first.
     pub fn kept_changes_from(
         &self,
         start: Revision,
     ) -> impl Iterator<Item = Result<(KvRecord, ChangeMeta), SegmentDamage>> {
         let with_change = |record: KvRecord| {
             let change = record.change_meta();
-            let lingers = change.is_tombstone() && change.mod_revision().main <= self.compacted;
-            (!lingers && !record.key().is_empty()).then_some((record, change))
+            (!record.key().is_empty()).then_some((record, change))
         };
         self.records_from(start)
             .filter_map(move |record| record.map(with_change).transpose())
+    }
+
+    /// The tombstones at the compacted revision, from the position `sub` in it on. A watch from there gets them too.
+    pub fn deletes_at_compaction(
+        &self,
+        sub: i64,
+    ) -> impl Iterator<Item = Result<(KvRecord, ChangeMeta), SegmentDamage>> {
+        let main = self.compacted;
+        let changes = self.kept_changes_from(Revision { main, sub });
+        changes
+            .take_while(
+                move |it| !matches!(it, Ok((_, change)) if change.mod_revision().main > main),
+            )
+            .filter(|it| !matches!(it, Ok((_, change)) if !change.is_tombstone()))
     }
 
     /// Reads the record of a change that [`View::kept_changes`] returned for this view.

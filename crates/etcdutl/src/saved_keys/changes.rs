@@ -120,7 +120,7 @@ fn list_database(
         let compacted = history.partition_point(|it| it.revision <= keys.compacted);
         let has_survivor = history[..compacted]
             .last()
-            .is_some_and(|it| !it.is_delete());
+            .is_some_and(|it| !it.is_delete() || it.revision == keys.compacted);
         let kept = &history[compacted - usize::from(has_survivor)..];
         let with_previous = (0..kept.len()).map(|at| (&kept[at], kept[..at].last()));
         wanted.extend(with_previous.filter(|(record, _)| {
@@ -152,6 +152,11 @@ pub(super) fn list_state(
     for (key, changes) in view.kept_changes(&interval, up_to) {
         let key = key.to_bytes();
         wanted.extend(changes.filter(|it| (query.accepts)(&key, it.is_tombstone())));
+    }
+    for kept in view.deletes_at_compaction(0) {
+        let (record, change) = kept?;
+        let is_wanted = interval.contains(record.key()) && (query.accepts)(record.key(), true);
+        wanted.extend((is_wanted && view.compact_revision() <= up_to).then_some(change));
     }
     let oldest = query.oldest_needed(wanted.iter().map(|it| it.mod_revision().main));
     wanted.retain(|it| it.mod_revision() >= Revision::start_of(oldest));

@@ -66,7 +66,11 @@ impl Found {
 
 /// Visits every key of the range, however few of their changes fit on the page.
 pub(super) struct IndexSearch {
-    remaining: KeyInterval,
+    range: KeyInterval,
+    /// The keys that are still to be visited.
+    remaining: Option<KeyInterval>,
+    /// The position in the compacted revision from which on its deletes are still to be read.
+    next_delete: i64,
     up_to: i64,
     pub(super) found: Found,
 }
@@ -74,28 +78,62 @@ pub(super) struct IndexSearch {
 impl IndexSearch {
     pub(super) fn new(range: KeyInterval, up_to: i64, limit: usize) -> Self {
         Self {
-            remaining: range,
+            remaining: Some(range.clone()),
+            range,
+            next_delete: 0,
             up_to,
             found: Found::new(limit),
         }
     }
 
     /// Visits up to `keys` keys. Returns true at the end.
-    pub(super) fn advance(&mut self, view: &View, keys: u64) -> bool {
-        let interval = self.remaining.interval();
+    pub(super) fn advance(&mut self, view: &View, keys: u64) -> Result<bool, StoreReadError> {
+        let Some(remaining) = &mut self.remaining else {
+            return self.add_deletes_at_compaction(view, keys);
+        };
+        let interval = remaining.interval();
         for ((key, changes), visited) in view.kept_changes(&interval, self.up_to).zip(0..) {
             if visited == keys {
-                self.remaining.start = key.to_bytes();
-                return false;
+                remaining.start = key.to_bytes();
+                return Ok(false);
             }
             for change in changes {
+                let is_at_compaction = change.mod_revision().main == view.compact_revision();
                 // The key's other changes are older still.
-                if !self.found.add(change, None) {
+                if !self
+                    .found
+                    .add(change, is_at_compaction.then(|| key.to_bytes()))
+                {
                     break;
                 }
             }
         }
-        true
+        self.remaining = None;
+        self.add_deletes_at_compaction(view, keys)
+    }
+
+    /// The index no longer has these keys.
+    fn add_deletes_at_compaction(
+        &mut self,
+        view: &View,
+        keys: u64,
+    ) -> Result<bool, StoreReadError> {
+        let newer = self.found.revisions.range(view.compact_revision() + 1..);
+        if self.up_to < view.compact_revision() || newer.count() > self.found.limit {
+            return Ok(true);
+        }
+        let interval = self.range.interval();
+        for (kept, visited) in view.deletes_at_compaction(self.next_delete).zip(0..) {
+            let (record, change) = kept?;
+            if visited == keys {
+                self.next_delete = change.mod_revision().sub;
+                return Ok(false);
+            }
+            if interval.contains(record.key()) {
+                self.found.add(change, Some(record.key_bytes()));
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -104,8 +104,7 @@ impl Model {
                         .iter()
                         .any(|it| it.contains_key(key))
                 };
-                revision > self.compacted
-                    || revision == self.compacted && (value.is_some() || !self.has_insight)
+                revision >= self.compacted
                     || value.is_some() && !is_replaced() && (self.has_insight || !is_prefix)
             };
             let changes = self.revisions[revision].iter();

@@ -1,6 +1,7 @@
 //! `history` says what happened to an object.
 
 use kvorum_e2e::grpc::LIMIT;
+use kvorum_e2e::peers::ServerUnderTest;
 use kvorum_e2e::process::run_to_completion;
 use serde_json::{Value, json};
 
@@ -154,5 +155,26 @@ fn long_history_pairs_each_row_with_its_own_versions() {
             }
         }
         assert!(told.iter().all(|(_, field)| field.is_null()), "{told:?}");
+    }
+}
+
+/// A script that deletes and then compacts at the current revision hid its deletes.
+#[test]
+fn history_has_the_deletes_at_the_compacted_revision() {
+    let store = Store::start(ServerUnderTest::Kvorum).expect("Kvorum is built");
+    let deleted = store.json("del --prefix /registry/configmaps/");
+    let revision = &deleted["header"]["revision"];
+    store.run(&format!("compaction {revision} --physical"));
+    let snapshot = format!("--from {}", store.save("saved.db"));
+    for source in ["", &snapshot] {
+        for (words, deletes) in [
+            ("/registry/configmaps/shop/settings", 1),
+            ("--prefix /registry/", 2),
+            ("-n shop --deletes", 1),
+        ] {
+            let newest = &store.json(&format!("history {words} {source}"))["changes"][0];
+            let found = (&newest["revision"], &newest["deletes"]);
+            assert_eq!(found, (revision, &json!(deletes)), "{words} {source}");
+        }
     }
 }
