@@ -444,8 +444,7 @@ fn checkpoint_waits_for_a_file_descriptor() {
     };
     let has_logged = |text| cluster.wait_for_log_line(0, text, Duration::from_secs(60));
     block_on(async {
-        let connection = connect(&cluster, 0).await;
-        limit_files(&cluster, 0);
+        let connection = connect_and_forbid_new_files(&cluster).await;
         for _ in 0..30 {
             connection.put_value_of_size("k", 1000).await.expect("put");
         }
@@ -469,8 +468,7 @@ fn wal_waits_for_a_descriptor_for_its_next_file() {
         return;
     };
     block_on(async {
-        let connection = connect(&cluster, 0).await;
-        limit_files(&cluster, 0);
+        let connection = connect_and_forbid_new_files(&cluster).await;
         let mut puts = 0;
         let waiting = loop {
             let mut put = Box::pin(connection.put_value_of_size("k", 100_000));
@@ -507,6 +505,14 @@ fn connections_follow_a_changed_open_file_limit() {
     last.write_all(b"GET /version HTTP/1.0\r\n\r\n").unwrap();
     let response = std::io::read_to_string(last).expect("the new limit has room");
     assert!(response.contains("etcdserver"), "{response}");
+}
+
+/// The kernel completes a connection before the member accepts it, which takes a descriptor. Only a reply proves that.
+async fn connect_and_forbid_new_files(cluster: &TestCluster) -> RawGrpcConnection {
+    let connection = connect(cluster, 0).await;
+    connection.put_value_of_size("k", 1).await.expect("put");
+    limit_files(cluster, 0);
+    connection
 }
 
 fn limit_files(cluster: &TestCluster, count: u32) {
