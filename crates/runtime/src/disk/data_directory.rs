@@ -34,6 +34,12 @@ use kvorum_storage::vfs::{DIRECTORY_MODE, OpenMode, OsVfs, SyncMode, Vfs as _};
 
 use kvorum_logging::LogLine;
 
+use crate::memory::MemoryPlan;
+
+/// An import that writes on a second thread needs about 40 MiB more, because the allocator is slow to reuse what another
+/// thread has freed. Under a lower memory limit than this, it does not.
+const OVERLAP_MEMORY_BYTES_MIN: u64 = 500 << 20;
+
 pub use access::find_access_problems;
 pub use swap::{DestroyedWalFile, SwappedDirectory};
 
@@ -221,6 +227,9 @@ impl DataDirectory {
         };
         let held = OsVfs::holding(sync, files.directories_to_hold());
         files.vfs = held.map_err(io_error("open the directories of", data))?;
+        if MemoryPlan::new(config).percent(100) < OVERLAP_MEMORY_BYTES_MIN {
+            files.vfs = files.vfs.without_overlap();
+        }
         ensure_writable_directory(&files.vfs, data)?;
         ensure_writable_directory(&files.vfs, &files.member)?;
         let lock = lock_directory(&files, if_locked)?;

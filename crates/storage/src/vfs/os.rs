@@ -37,6 +37,7 @@ pub struct OsVfs {
     held: Arc<HeldDirectories>,
     watched: Arc<WatchedFiles>,
     has_creation_failed: Arc<AtomicBool>,
+    never_overlaps: bool,
 }
 
 impl OsVfs {
@@ -63,6 +64,13 @@ impl OsVfs {
         let mut vfs = self.clone();
         vfs.sync = sync;
         vfs
+    }
+
+    /// A handle whose [`Vfs::overlap`] runs one task after the other, which takes less memory.
+    #[must_use]
+    pub fn without_overlap(mut self) -> Self {
+        self.never_overlaps = true;
+        self
     }
 
     /// Whether the disk was too full for a new file or directory since the last call, in any clone of this handle.
@@ -276,6 +284,9 @@ impl Vfs for OsVfs {
         writing: impl FnOnce() -> A + Send,
         other: impl FnOnce() -> B,
     ) -> (A, B) {
+        if self.never_overlaps {
+            return (writing(), other());
+        }
         std::thread::scope(|scope| {
             let (writer, other) = (scope.spawn(writing), other());
             let written = writer.join();
@@ -582,6 +593,17 @@ pub(super) mod tests {
     }
 
     const CREATE: OpenMode = OpenMode::CreateNew { mode: FILE_MODE };
+
+    #[test]
+    fn overlap_takes_a_second_thread_unless_it_is_turned_off() {
+        let thread = || std::thread::current().id();
+        let (writer, other) = OsVfs::default().overlap(thread, thread);
+        assert!(writer != thread() && other == thread());
+        let frugal = OsVfs::default()
+            .without_overlap()
+            .with_sync(SyncMode::Never);
+        assert_eq!(frugal.overlap(thread, thread), (thread(), thread()));
+    }
 
     #[test]
     fn writes_round_trip_in_every_sync_mode() {
