@@ -36,8 +36,7 @@ use kvorum_logging::LogLine;
 
 use crate::memory::MemoryPlan;
 
-/// An import that writes on a second thread needs about 40 MiB more, because the allocator is slow to reuse what another
-/// thread has freed. Under a lower memory limit than this, it does not.
+/// An import that writes on a second thread needs up to 25 MiB more. Under a lower memory limit than this, it does not.
 const OVERLAP_MEMORY_BYTES_MIN: u64 = 500 << 20;
 
 pub use access::find_access_problems;
