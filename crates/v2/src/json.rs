@@ -30,8 +30,9 @@ pub(crate) fn encode_event(event: &V2Event) -> Bytes {
         .into_iter()
         .chain(&event.previous)
         .flat_map(|it| &it.value);
+    // A small event must still fit into the first allocation.
     out.0
-        .reserve(USUAL_BYTES + values.map(Bytes::len).sum::<usize>());
+        .reserve(USUAL_BYTES / 2 + values.map(Bytes::len).sum::<usize>());
     for (name, node) in [
         ("node", Some(&event.node)),
         ("prevNode", event.previous.as_ref()),
