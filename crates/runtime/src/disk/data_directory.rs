@@ -36,7 +36,7 @@ use kvorum_logging::LogLine;
 
 use crate::memory::MemoryPlan;
 
-/// An import that writes on a second thread needs up to 25 MiB more. Under a lower memory limit than this, it does not.
+/// Below this memory limit, an import writes on the thread that reads, because a second one raised its peak by up to 25 MiB.
 const OVERLAP_MEMORY_BYTES_MIN: u64 = 500 << 20;
 
 pub use access::find_access_problems;

@@ -595,7 +595,7 @@ pub(super) mod tests {
     const CREATE: OpenMode = OpenMode::CreateNew { mode: FILE_MODE };
 
     #[test]
-    fn overlap_takes_a_second_thread_unless_it_is_turned_off() {
+    fn overlap_spawns_a_thread_unless_disabled() {
         let thread = || std::thread::current().id();
         let (writer, other) = OsVfs::default().overlap(thread, thread);
         assert!(writer != thread() && other == thread());
