@@ -180,7 +180,7 @@ spec:
                     app.kubernetes.io/instance: "kvorum"
       initContainers:
         - name: prepare
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.5.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -213,7 +213,7 @@ spec:
             - { name: tmp, mountPath: /tmp }
       containers:
         - name: etcd
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.5.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -332,7 +332,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: bootstrap
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.5.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -391,7 +391,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: record
-          image: localhost/kvorum/etcd:v3.7.1-kvorum0.4.0
+          image: localhost/kvorum/etcd:v3.7.1-kvorum0.5.0
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
