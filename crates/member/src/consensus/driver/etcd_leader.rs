@@ -14,14 +14,25 @@ use super::super::{DataDirMismatch, HistoryCheck, convert};
 use super::Consensus;
 use crate::history::HistoryStamp;
 
-/// A late message can look like one of another history, but this many in a row do not.
-const IGNORED_MESSAGES_MAX: u32 = 20;
+/// A late message looks like one of another history, and a new connection can overtake dozens of them. But they do not
+/// keep coming for this many ticks, as the probes of a leader that is behind do.
+const BEHIND_TICKS_MAX: u32 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct EtcdLeaderGuard {
     is_on_trial: bool,
-    /// The number of messages that were ignored since the last append that Raft has seen.
-    ignored: u32,
+    /// The number of ticks in which a message was ignored, since the last append that Raft has seen.
+    behind_ticks: u32,
+    ignored_at: Option<u64>,
+}
+
+impl EtcdLeaderGuard {
+    /// Returns true once, when late messages no longer explain what was ignored.
+    fn note_ignored_message(&mut self, now: u64) -> bool {
+        let is_new_tick = self.ignored_at.replace(now) != Some(now);
+        self.behind_ticks = self.behind_ticks.saturating_add(is_new_tick.into());
+        is_new_tick && self.behind_ticks == BEHIND_TICKS_MAX
+    }
 }
 
 impl Consensus {
@@ -55,7 +66,7 @@ impl Consensus {
                 }
                 let is_behind = message.index.max(message.commit) < committed;
                 if !is_behind {
-                    self.etcd_leader.ignored = 0;
+                    self.etcd_leader.behind_ticks = 0;
                 }
                 is_behind
             }
@@ -63,8 +74,7 @@ impl Consensus {
             MessageType::MsgSnapshot => message.get_snapshot().get_metadata().index < committed,
             _ => false,
         };
-        self.etcd_leader.ignored = self.etcd_leader.ignored.saturating_add(is_behind.into());
-        if is_behind && self.etcd_leader.ignored == IGNORED_MESSAGES_MAX {
+        if is_behind && self.etcd_leader.note_ignored_message(self.now) {
             tracing::warn!(
                 leader = %MemberId(message.from),
                 "ignoring a leader that is behind this member; if the voters were restored or set back, remove this \
@@ -86,5 +96,28 @@ impl Consensus {
                 _ => None,
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::EtcdLeaderGuard;
+
+    fn warnings(ticks: impl Iterator<Item = u64>) -> Vec<u64> {
+        let mut guard = EtcdLeaderGuard::default();
+        Vec::from_iter(ticks.filter(|now| guard.note_ignored_message(*now)))
+    }
+
+    #[test]
+    fn burst_of_late_messages_is_no_reason_to_warn() {
+        assert_eq!(
+            warnings([7, 8].into_iter().flat_map(|now| [now; 64])),
+            [0; 0]
+        );
+    }
+
+    #[test]
+    fn leader_that_stays_behind_is_reported_once() {
+        assert_eq!(warnings((1..100).flat_map(|now| [now; 3])), [20]);
     }
 }
