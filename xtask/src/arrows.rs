@@ -85,7 +85,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvorum-threads", &[]),
-    ("kvorum-kubernetes", &["kvorum-go"]),
+    ("kvorum-kubernetes", &["kvorum-go", "kvorum-proto"]),
     (
         "kvorum-insight",
         &[

@@ -1,5 +1,7 @@
 //! Splits a protobuf message into its fields, without knowing their meaning.
 
+use kvorum_proto::split_varint;
+
 use crate::error::DecodeError;
 
 /// Protobuf's own limit on the number of a field.
@@ -54,15 +56,10 @@ impl<'a> Fields<'a> {
     }
 
     pub(crate) fn varint(&mut self) -> Result<u64, DecodeError> {
-        let mut number = 0;
-        for (position, byte) in self.0.iter().take(10).enumerate() {
-            number |= u64::from(byte & 0x7f) << (7 * position);
-            if *byte < 0x80 {
-                self.0 = &self.0[position + 1..];
-                return Ok(number);
-            }
-        }
-        Err(DecodeError::protobuf("a number has no end"))
+        let number;
+        (number, self.0) =
+            split_varint(self.0).ok_or_else(|| DecodeError::protobuf("a number has no end"))?;
+        Ok(number)
     }
 
     fn fixed(&mut self, length: u64) -> Result<u64, DecodeError> {

@@ -1,5 +1,7 @@
 //! Finds the first key in the start of an encoded request. A decoder would reject the truncated message.
 
+use kvorum_proto::split_varint;
+
 /// Returns the key, or as much of it as `message` has. `name` is that of the gRPC method.
 pub(crate) fn first_key<'a>(name: &str, message: &'a [u8]) -> Option<&'a [u8]> {
     let (number, content) = first_bytes_field(message)?;
@@ -26,9 +28,9 @@ fn first_bytes_field(mut message: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 fn take_varint(message: &mut &[u8]) -> Option<u64> {
-    let last = message.iter().position(|byte| *byte < 0x80)?;
-    let bytes = message.split_off(..=last)?.iter();
-    Some(bytes.rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
+    let value;
+    (value, *message) = split_varint(message)?;
+    Some(value)
 }
 
 #[cfg(test)]
