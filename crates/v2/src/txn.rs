@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_member::apply::{ApplyResponse, RequestError};
+use kvorum_member::auth::Principal;
 use kvorum_mvcc::View;
 use kvorum_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use kvorum_proto::etcdserverpb::internal_raft_request::Payload;
@@ -68,6 +69,6 @@ pub(crate) fn commit(
     member: &MemberHandle,
     txn: TxnRequest,
 ) -> impl Future<Output = Result<bool, RequestError>> + use<> {
-    let proposed = member.propose_for_many_clients(Payload::Txn(txn));
+    let proposed = member.propose_as(Principal::SERVER, Payload::Txn(txn));
     async move { Ok(matches!(proposed.await?, ApplyResponse::Txn(txn) if txn.succeeded)) }
 }

@@ -6,21 +6,6 @@ const SPECIAL_WORDS: [&str; 16] = [
     "-.inf", ".nan",
 ];
 
-const SPACE: u8 = 1;
-/// Not printable ASCII.
-const UNUSUAL: u8 = 2;
-
-/// The class of each byte. Most strings are too short for vector instructions to beat a table.
-const CLASSES: [u8; 256] = {
-    let (mut classes, mut byte) = ([UNUSUAL; 256], b'!');
-    while byte <= b'~' {
-        classes[byte as usize] = 0;
-        byte += 1;
-    }
-    classes[b' ' as usize] = SPACE;
-    classes
-};
-
 #[derive(Clone, Copy)]
 pub(super) enum Style {
     Plain,
@@ -31,10 +16,14 @@ pub(super) enum Style {
 }
 
 pub(super) fn style_of(text: &str) -> Style {
-    let classes = text
-        .bytes()
-        .fold(0, |all, it| all | CLASSES[usize::from(it)]);
-    let (is_simple, has_space) = (classes & UNUSUAL == 0, classes & SPACE != 0);
+    // A loop without branches takes many bytes at a time.
+    let classify = |(is_simple, has_space), byte| {
+        (
+            is_simple & matches!(byte, b' '..=b'~'),
+            has_space | (byte == b' '),
+        )
+    };
+    let (is_simple, has_space) = text.bytes().fold((true, false), classify);
     if !is_simple && text.contains(|it| it != '\n' && !is_printable(it)) {
         Style::DoubleQuoted
     } else if !is_simple && text.contains('\n') {

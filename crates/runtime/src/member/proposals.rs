@@ -99,28 +99,15 @@ impl MemberHandle {
         Admitted(payload): Admitted<'_>,
     ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
         let (waiter, result) = result_channel(client);
-        self.propose_in_own_turn(Candidate {
+        let candidate = Candidate {
             bytes_max: self.0.settings.request_bytes_max,
             ..Candidate::internal(principal, payload.clone(), waiter)
-        });
-        result
-    }
-
-    /// Proposes what the server has made of requests that it has admitted one by one, from a task that holds no lock.
-    pub fn propose_for_many_clients(
-        &self,
-        payload: Payload,
-    ) -> impl Future<Output = Result<ApplyResponse, RequestError>> + use<> {
-        let (waiter, result) = result_channel(None);
-        self.propose_in_own_turn(Candidate::internal(Principal::SERVER, payload, waiter));
-        result
-    }
-
-    /// Under light load, this thread then drives the state machines, as a connection's does.
-    fn propose_in_own_turn(&self, candidate: Candidate<'_>) {
+        };
+        // Under light load, this thread then drives the state machines, as a connection's does.
         self.run_in_new_turn(|turn| {
             self.add_proposal_or_raise_quota_alarm(pending_commands_mut(turn), candidate);
         });
+        result
     }
 
     /// Immediately proposes a server-originated request that needs no permission.
