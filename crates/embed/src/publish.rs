@@ -75,6 +75,7 @@ pub(crate) async fn show_catch_up<T>(member: &MemberHandle, work: impl Future<Ou
 async fn propose_until_applied(config: &Config, member: &MemberHandle, payload: &Payload) {
     let mut patience = bootstrap::election_timeout(config);
     loop {
+        let applied = member.read_view().applied;
         let (sender, receiver) = oneshot::channel();
         member.propose_internal(payload.clone(), move |outcome| drop(sender.send(outcome)));
         let outcome = tokio::select! {
@@ -92,6 +93,8 @@ async fn propose_until_applied(config: &Config, member: &MemberHandle, payload: 
             Err(RequestError::Stopped) => std::future::pending().await,
             // The member has logged why, and may stay aside for long.
             Err(RequestError::DiskStalled) => {}
+            // The member is catching up, and a snapshot may have taken the place of the entry.
+            Err(RequestError::Timeout) if member.read_view().applied > applied => {}
             Err(error) => warn!(%error, "failed to publish local member to cluster through raft"),
         }
         sleep(RETRY_DELAY).await;

@@ -33,6 +33,10 @@ impl ProposalWaiter {
         Self::Internal { callback, client }
     }
 
+    pub(crate) fn has_client(&self) -> bool {
+        !matches!(self, Self::Internal { client: None, .. })
+    }
+
     pub(crate) fn client_ip(&self) -> Option<IpAddr> {
         match self {
             Self::Client(reply) => reply.client_ip(),

@@ -597,8 +597,9 @@ impl CoreThread {
         let lost = self
             .waiters
             .take_expired(self.last_snapshot_received_at + self.settings.request_timeout);
-        if !lost.is_empty() {
-            let requests = lost.len();
+        // The member repeats its own proposals, such as the one that publishes it at each start.
+        let requests = lost.iter().filter(|it| it.waiter.has_client()).count();
+        if requests > 0 {
             warn!(
                 requests,
                 "installed a snapshot from the leader while proposals were pending; their \

@@ -275,7 +275,8 @@ fn snapshots_interoperate_with_official_members() {
 }
 
 /// The first transfer is interrupted. The second snapshot includes the receiver's own publish entry, which
-/// therefore gets no response. The receiver must propose it again instead of waiting for the timeout.
+/// therefore gets no response. The receiver must propose it again instead of waiting for the timeout, and has
+/// nothing to warn of.
 #[test]
 fn interrupted_snapshot_is_resent_and_receiver_starts_promptly() {
     let Some(mut cluster) = TestCluster::new_unstarted(&[ServerUnderTest::Kvorum; 3], &SHORT_LOG)
@@ -305,12 +306,9 @@ fn interrupted_snapshot_is_resent_and_receiver_starts_promptly() {
     network.heal();
     cluster.wait_ready(member);
     let log = cluster.log_lines(member);
-    let logged = |text: &str| log.iter().any(|line| line.contains(text));
-    let retried = !logged("request timed out") || logged("their outcome is unknown");
-    assert!(
-        retried,
-        "the member waited for its publish request to time out"
-    );
+    for warning in ["\"request timed out\"", "their outcome is unknown"] {
+        assert_eq!(log.iter().find(|line| line.contains(warning)), None);
+    }
     cluster.wait_for_equal_hashes();
     let sent_files = |other: &usize| {
         let log = cluster.log_lines(*other);
