@@ -268,6 +268,10 @@ fn etcdutl_rejects_damaged_database_with_path_and_offset() {
         flipped[page] ^= 0x55;
         refused(&flipped, &format!("at offset {page}: "));
     }
+    // `--skip-hash-check` would not help, so the error does not suggest it.
+    fs::write(&damaged, &whole[..whole.len() / 2]).expect("the write succeeds");
+    let outcome = run_tool(&tool, &folder, &["snapshot", "restore", "damaged"]);
+    assert!(outcome.stderr.contains("is truncated"), "{outcome:?}");
     drop(server);
     let _ = fs::remove_dir_all(folder);
 }

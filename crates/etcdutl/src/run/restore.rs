@@ -219,9 +219,10 @@ fn verify_snapshot_checksum(path: &Path) -> Result<(), CommandError> {
     let shown = |bytes: [u8; 32]| bytes.map(|it| it.to_string()).join(" ");
     match files::verify_checksum(path) {
         Ok(checksum) if checksum.is_appended => Ok(()),
-        Ok(_) => Err(CommandError::error(
+        // A file that was cut short has lost its hash too.
+        Ok(_) => files::open_database(path).and(Err(CommandError::error(
             "snapshot missing hash but --skip-hash-check=false",
-        )),
+        ))),
         Err(CheckError::Mismatch { expected, found }) => {
             let (expected, found) = (shown(expected), shown(found));
             let text = format!("expected sha256 [{expected}], got [{found}]");
