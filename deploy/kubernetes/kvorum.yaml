@@ -33,7 +33,7 @@ metadata:
     app.kubernetes.io/name: kvorum-check
     app.kubernetes.io/instance: "kvorum"
 data:
-  restart-key: "5a8738a00c7b627b"
+  restart-key: "9dd9aba11e3bb368"
   # For the shrink Job. A cluster that is stopped keeps its members.
   size: "3"
 ---
@@ -133,8 +133,8 @@ metadata:
     app.kubernetes.io/instance: "kvorum"
   annotations:
     kvorum/chart: "kvorum"
-    kvorum/restart-key: "5a8738a00c7b627b"
-    kvorum/bootstrap: kvorum-bootstrap-b656b92f
+    kvorum/restart-key: "9dd9aba11e3bb368"
+    kvorum/bootstrap: kvorum-bootstrap-e5c60837
 spec:
   serviceName: kvorum-headless
   replicas: 3
@@ -308,7 +308,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvorum-bootstrap-b656b92f
+  name: kvorum-bootstrap-e5c60837
   labels:
     app.kubernetes.io/name: kvorum-bootstrap
     app.kubernetes.io/instance: "kvorum"
@@ -365,7 +365,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: kvorum-record-4e14304c
+  name: kvorum-record-0bebbbd2
   labels:
     app.kubernetes.io/name: kvorum-record
     app.kubernetes.io/instance: "kvorum"
