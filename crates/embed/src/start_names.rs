@@ -75,6 +75,7 @@ fn name_of_refusal(refusal: &Refusal) -> &'static str {
         Refusal::Settings(..) => "settings",
         Refusal::AdmissionPending(..) => "admission_pending",
         Refusal::MustJoin => "must_join",
+        Refusal::LearnerAlone => "learner_alone",
         Refusal::EarlierData(..) => "earlier_data",
         Refusal::DataInBackup(..) => "data_in_backup",
         Refusal::UnfinishedRestore(..) => "unfinished_restore",

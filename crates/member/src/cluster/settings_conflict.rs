@@ -65,10 +65,10 @@ pub enum SettingsRefusal {
     /// The settings name a member that runs in another cluster.
     #[error(
         "starting would make a second cluster: --initial-cluster names {url}, where a member runs, but the data \
-         directory does not have that member; to go on with this directory, stop the other members, empty theirs \
-         and add them; after a restore, restore every member with its own --name and \
-         --initial-advertise-peer-urls and the whole --initial-cluster; only if this host has run with other \
-         settings and its data is of no use, empty its directory"
+         directory does not have that member; if this host has run with other settings and its data is of no use, \
+         move its directory aside; after a restore, restore every member with its own --name and \
+         --initial-advertise-peer-urls and the whole --initial-cluster; only to give up the data of the running \
+         members, stop them, move their directories aside, and add them to this one"
     )]
     SecondCluster {
         /// The peer URL at which the other cluster answers.

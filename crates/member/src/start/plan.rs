@@ -223,6 +223,8 @@ impl<'a> Planner<'a> {
             return Ok(Step::Apply { reason, is_empty });
         } else if self.settings.member.joins {
             return Err(MustJoin);
+        } else if self.is_learner_without_cluster() {
+            return Err(Refusal::LearnerAlone);
         }
         self.found_or_join().or_else(|refusal| match refusal {
             // The member list of a member that was added long ago is probably outdated.
@@ -378,6 +380,14 @@ impl<'a> Planner<'a> {
         member.origin == DataOrigin::Founding
             && matches!(member.history.stamp, HistoryStamp::Provisional(_))
             && self.disk.earlier_data.is_some()
+    }
+
+    /// Founders may share their settings with a replica, so the flag alone proves no mistake.
+    fn is_learner_without_cluster(&self) -> bool {
+        let settings = self.settings;
+        settings.join.serves_as_learner
+            && settings.peer_urls.is_empty()
+            && !settings.discovers_peers
     }
 
     fn has_valid_token(&self) -> bool {

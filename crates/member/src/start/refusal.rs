@@ -132,6 +132,12 @@ pub enum Refusal {
     /// The member must not found a cluster.
     #[error("this member has no data, and may only join a running cluster")]
     MustJoin,
+    /// A learner's settings lack its cluster. It would serve and back up an empty store in that cluster's name.
+    #[error(
+        "--kvorum-serve-as-learner asks for a learner, but the settings name no other member, so this one would found an \
+         empty cluster; add the ETCD_INITIAL_* settings that `etcdctl member add --learner` prints, or --kvorum-join"
+    )]
+    LearnerAlone,
     /// The member would found an empty cluster in place of one with data.
     #[error(
         "this member does not found an empty cluster, because {} shows that it has had data; to join the running \
@@ -225,6 +231,7 @@ impl Refusal {
                 | Self::Settings(_)
                 | Self::Harm(_)
                 | Self::MustJoin
+                | Self::LearnerAlone
                 | Self::DataInBackup(_)
                 | Self::FounderRunsAlone(_)
                 | Self::FounderRestores(_)

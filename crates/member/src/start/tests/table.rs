@@ -547,6 +547,22 @@ fn only_a_newcomer_that_would_do_harm_is_refused() {
 }
 
 #[test]
+fn learner_founds_no_cluster_of_its_own() {
+    let learner: ChangeSettings = |it| it.join.serves_as_learner = true;
+    let alone: ChangeSettings = |it| it.peer_urls.clear();
+    let rows: [(_, &[ChangeSettings], _); 4] = [
+        ("empty", &[learner, alone], "!LearnerAlone"),
+        ("empty", &[alone], "Found"),
+        ("empty", &[learner], "Found"),
+        ("used", &[learner, alone], "Restart"),
+    ];
+    for (disk, settings, expected) in rows {
+        let change = DISKS.iter().find(|it| it.0 == disk).unwrap().1;
+        assert_eq!(name(&plan(change, settings, &[]).1[0]), expected);
+    }
+}
+
+#[test]
 fn backup_with_data_stops_only_the_founding_of_an_empty_cluster() {
     let names = |steps: Vec<Step>| Vec::from_iter(steps.iter().map(name)).join("+");
     let mut refusals = 0;
