@@ -27,10 +27,9 @@ pub(super) async fn resolve_member(
         .map_err(from_client_error)?
         .members;
     // Members that have not started have no name.
-    let named = members.iter().filter(|member| !member.name.is_empty());
-    let matches: Vec<&Member> = named
-        .clone()
-        .filter(|member| member.name.as_bytes() == argument)
+    let matches: Vec<&Member> = members
+        .iter()
+        .filter(|member| !member.name.is_empty() && member.name.as_bytes() == argument)
         .collect();
     let quoted = go::quote(argument);
     match (id, matches.as_slice()) {
@@ -40,7 +39,7 @@ pub(super) async fn resolve_member(
         (_, [only]) => Ok(MemberId(only.id)),
         (_, []) => refuse(format!(
             "{quoted} is neither an ID in hex nor the name of a member: {}",
-            describe_members(named)
+            describe_members(members.iter())
         )),
         (_, several) => refuse(format!(
             "several members are named {quoted}; use an ID: {}",
@@ -50,7 +49,13 @@ pub(super) async fn resolve_member(
 }
 
 fn describe_members<'a>(members: impl Iterator<Item = &'a Member>) -> String {
-    let describe =
-        |member: &Member| format!("{} ({:x})", go::quote(member.name.as_bytes()), member.id);
+    let describe = |member: &Member| {
+        if member.name.is_empty() {
+            let urls = go::quote(member.peer_ur_ls.join(",").as_bytes());
+            format!("one at {urls} that has not started ({:x})", member.id)
+        } else {
+            format!("{} ({:x})", go::quote(member.name.as_bytes()), member.id)
+        }
+    };
     members.map(describe).collect::<Vec<_>>().join(", ")
 }

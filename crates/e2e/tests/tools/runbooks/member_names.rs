@@ -51,4 +51,6 @@ fn member_commands_and_move_leader_accept_names() {
     );
     succeed(&mut on_leader(&add));
     assert_fails_with(on_leader("member remove").arg(""), "neither an ID");
+    let unstarted = format!("one at \"{}\" that has not started", cluster.peer_url(0));
+    assert_fails_with(&mut on_leader("member remove new"), &unstarted);
 }
