@@ -56,6 +56,8 @@ pub struct EndpointFacts {
     pub is_proxy: bool,
     /// Whether it answers gRPC calls.
     pub is_serving: bool,
+    /// Whether it takes the caller for anonymous, although another member accepts the same login.
+    pub refuses_login: bool,
     /// The member that has answered.
     pub member: HexMemberId,
     /// The ID of its history, if it shows one.

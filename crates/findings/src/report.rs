@@ -227,6 +227,7 @@ pub struct SlowReport {
 #[serde(default)]
 pub struct VersionReport {
     pub etcdserver: String,
+    pub etcdcluster: String,
     pub kvorum: Option<String>,
 }
 

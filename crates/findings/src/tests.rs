@@ -54,6 +54,7 @@ fn on_trial(cluster: &mut ClusterFacts, gauge: &str) {
 fn version(etcd: &str, kvorum: Option<&str>) -> Option<VersionReport> {
     Some(VersionReport {
         etcdserver: etcd.to_owned(),
+        etcdcluster: "3.5.0".to_owned(),
         kvorum: kvorum.map(str::to_owned),
     })
 }
@@ -120,6 +121,7 @@ fn endpoint_b(cluster: &mut ClusterFacts) -> &mut EndpointFacts {
         term: 2,
         members: (0..3).map(|it| (id(it), vec![it.to_string()])).collect(),
         is_proxy: false,
+        refuses_login: false,
     };
     cluster.endpoints = (0..).zip(["a", "b"]).map(facts).collect();
     &mut cluster.endpoints[1]
@@ -191,6 +193,7 @@ const CASES: &[Case] = &[
     (|c| { let b = endpoint_b(c); (b.leader, b.term) = (Some(id(1)), 3); b.members.remove(&id(0)); }, "Fail a and b are separate clusters: each has a leader of its own."),
     (|c| { let b = endpoint_b(c); (b.member, b.is_serving) = (id(5), false); }, "Fail b serves nothing, and is not a member of the cluster."),
     (|c| endpoint_b(c).is_serving = false, "Warn m1 has a leader, but serves nothing at b."),
+    (|c| endpoint_b(c).refuses_login = true, "Fail m1 finds no user in the certificate with which the others let this client in."),
     (|c| endpoint_b(c).is_proxy = true, "Note b is a proxy."),
     (|c| gauges(c, 1, "other_history_timestamp_seconds 99990"), "Fail m1 is ignoring a peer that has another history."),
     (|c| gauges(c, 1, "other_history_timestamp_seconds 99900"), ""),
@@ -302,6 +305,7 @@ const CASES: &[Case] = &[
     (|c| { c.own.revision = 10_001; live(c, 1).compacts_automatically = true; }, ""),
     (|c| c.members[1].versions = version("3.7.1", None), ""),
     (|c| c.members[1].versions = version("3.6.0", None), "Warn Versions differ: Kvorum 1 (m0, m2), etcd 3.6.0 (m1)."),
+    (|c| { c.members[1].versions = version("3.5.9", None); c.members[2].versions.as_mut().unwrap().etcdcluster = "3.7.0".into(); }, "Fail m1 runs etcd 3.5.9 in a cluster of version 3.7, and will exit once it needs a snapshot."),
     (|c| c.members[1].versions = version("3.7.1", Some("2")), "Warn Versions differ: Kvorum 1 (m0, m2), Kvorum 2 (m1)."),
     (|c| live(c, 1).space.quota = 0.0, "Warn Quotas differ: 954 MiB (m0, m2), ∞ (m1)."),
     (|c| live(c, 1).election_timeout = 2.0, "Warn Timeouts differ: 0/0 ms (m0, m2), 0/2000 ms (m1)."),

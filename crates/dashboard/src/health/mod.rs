@@ -208,6 +208,8 @@ impl ClusterHealthMonitor {
         let own = self.local_status_report().await;
         let own_versions = VersionReport {
             etcdserver: version::ETCD.to_owned(),
+            // The reports of the peers may be from before the cluster version rose, so they are compared only with each other.
+            etcdcluster: String::new(),
             kvorum: Some(version::KVORUM.to_owned()),
         };
         let (results, versions) = tokio::join!(

@@ -40,5 +40,11 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         .raw("revision", converted.revision)
         .text("kept", converted.kept.display())
         .write();
+    if let Some(needed) = converted.version_of_peers.filter(|it| version < *it) {
+        let text = "this release of etcd cannot run beside the other members; stop and convert them all before you start it";
+        log::warn("to_etcd.rs", text)
+            .text("cluster-version", needed.major_minor_string())
+            .write();
+    }
     Ok(())
 }

@@ -117,6 +117,17 @@ fn judge_endpoint(cluster: &ClusterFacts, facts: &EndpointFacts) -> Option<Findi
         );
         return Some(Finding::new(Fail, summary, remedy));
     };
+    if facts.refuses_login {
+        let summary = text!(
+            "{member} finds no user in the certificate with which the others let this client in.",
+            "其他成员允许此客户端凭其证书登录，但 {member} 未能从该证书中识别出用户。"
+        );
+        let remedy = text!(
+            "Give it the same --client-cert-auth and --trusted-ca-file as the others.",
+            "请为其设置与其他成员相同的 --client-cert-auth 和 --trusted-ca-file。"
+        );
+        return Some(Finding::new(Fail, summary, remedy).about(member));
+    }
     // A member that lacks a leader or has stepped aside has a finding of its own.
     (!facts.is_serving && member.has_leader() && member.stepped_aside().is_none()).then(|| {
         let is_behind = |own| cluster.endpoints.iter().any(|it| it.applied > Some(own));

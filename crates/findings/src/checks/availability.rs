@@ -78,16 +78,20 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         return Some(Finding::new(Fail, summary, remedy));
     }
     let can_recover = |it: &MemberFacts| it.upkeep().is_some() && it.trial().is_none();
-    let flag = match cluster.members.iter().any(can_recover) {
-        true => "--kvorum-recover=plan",
-        false => "--force-new-cluster",
+    // Without a quorum, no member can check a password, so a download of the data may be impossible.
+    let (flag, save) = match cluster.members.iter().any(can_recover) {
+        true => (
+            "--kvorum-recover=plan",
+            "etcdutl snapshot save FILE --data-dir DIR",
+        ),
+        false => ("--force-new-cluster", "cp -a DIR COPY"),
     };
     let remedy = text!(
         "Start the missing members or repair the network, which loses nothing. If one runs, its log says what it waits \
          for, such as a restore. Only if they are gone for good, stop a survivor and run it with {flag}. \
          With Kvorum's package, use `etcdutl deploy --recover NAME` for that. \
-         `etcdctl snapshot save --allow-stale FILE` saves a survivor's data first.",
-        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。若使用 Kvorum 的软件包，请改用 `etcdutl deploy --recover NAME`。可先用 `etcdctl snapshot save --allow-stale FILE` 保存幸存成员的数据。"
+         `{save}` saves the data of a stopped survivor first.",
+        "请启动缺失的成员或修复网络，这不会丢失数据。如果成员正在运行，其日志会说明等待的原因，例如恢复操作。仅当它们永久丢失时，才停止一个幸存成员并以 {flag} 运行。若使用 Kvorum 的软件包，请改用 `etcdutl deploy --recover NAME`。可先用 `{save}` 保存已停止的幸存成员的数据。"
     );
     Some(Finding::new(Fail, summary, remedy))
 }

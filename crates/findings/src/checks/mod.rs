@@ -111,7 +111,7 @@ pub const CHECKS: &[Check] = &[
     check("no-compaction", Needs::Status, Cluster(resources::no_compaction)),
     check("even-voters", Needs::MemberList, Cluster(setup::even_voters)),
     check("learner", Needs::MemberList, EachMember(setup::learner)),
-    check("versions", Needs::Version, Cluster(setup::versions)),
+    vital("versions", Needs::Version, Cluster(setup::versions)),
     check("quotas", Needs::Status, Cluster(setup::quotas)),
     check("timeouts", Needs::FullReport, Cluster(setup::timeouts)),
 ];

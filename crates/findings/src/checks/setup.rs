@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_member::cluster::Version;
+
 use super::resources::MIB;
 use crate::Severity::{Fail, Note, Warn};
 use crate::finding::{DAY_SECONDS, text};
@@ -198,7 +200,33 @@ fn unconfirmed_replica(member: &MemberFacts) -> Finding {
     Finding::new(Warn, summary, remedy)
 }
 
+/// etcd follows the log of a newer cluster, but exits at its first snapshot, and at every start after that.
+fn release_below_cluster_version(cluster: &ClusterFacts) -> Option<Finding> {
+    let voters = cluster.members.iter().filter(|it| !it.is_learner);
+    let needed = voters.filter_map(|it| it.versions.as_ref()?.etcdcluster.parse::<Version>().ok());
+    let needed = needed.max()?;
+    let (member, release) = cluster.members.iter().find_map(|it| {
+        let release: Version = it.versions.as_ref()?.etcdserver.parse().ok()?;
+        (release < needed).then_some((it, release))
+    })?;
+    let needed = needed.major_minor_string();
+    let summary = text!(
+        "{member} runs etcd {release} in a cluster of version {needed}, and will exit once it needs a snapshot.",
+        "{member} 运行 etcd {release}，但集群版本为 {needed}；该成员一旦需要快照就会退出。"
+    );
+    let remedy = text!(
+        "Start it with the program that it ran before. To go back one minor version, first run `etcdctl downgrade enable`. \
+         To go back further, stop all members, and convert them together.",
+        "请用其之前运行的程序启动该成员。如需回退一个次版本，请先运行 `etcdctl downgrade enable`。如需回退更多，请停止所有成员并一起转换。"
+    );
+    Some(Finding::new(Fail, summary, remedy))
+}
+
 pub(super) fn versions(cluster: &ClusterFacts) -> Option<Finding> {
+    release_below_cluster_version(cluster).or_else(|| different_releases(cluster))
+}
+
+fn different_releases(cluster: &ClusterFacts) -> Option<Finding> {
     // Kvorum beside the etcd release that it matches is no unfinished upgrade.
     list_if_different(cluster, |it| Some(it.versions.as_ref()?.etcdserver.clone()))
         .or_else(|| list_if_different(cluster, |it| it.versions.as_ref()?.kvorum.clone()))?;

@@ -38,6 +38,8 @@ pub struct MigrationReport {
     pub revision: i64,
     /// The directory where Kvorum's original state is kept as a backup.
     pub kept: PathBuf,
+    /// The version that the other members require, if there are any.
+    pub version_of_peers: Option<Version>,
 }
 
 /// Converts `member/state` into a database that etcd `version` can start on. The caller must hold the data
@@ -110,6 +112,8 @@ pub fn migrate_to_etcd<V: Vfs>(
         applied: view.applied,
         revision: view.keys.current_revision(),
         kept,
+        version_of_peers: (view.cluster.version)
+            .filter(|_| view.cluster.membership.members().count() > 1),
     })
 }
 

@@ -44,7 +44,12 @@ pub(crate) fn combine(probes: &[Probe]) -> ClusterFacts {
     cluster.silent_endpoints = silent
         .map(|it| (it.endpoint.clone(), it.obstacle()))
         .collect();
-    cluster.endpoints = probes.iter().filter_map(endpoint_facts).collect();
+    // With users, only root gets a report.
+    let is_logged_in = probes.iter().any(|it| it.report.is_ok());
+    let facts = probes
+        .iter()
+        .filter_map(|it| endpoint_facts(it, is_logged_in));
+    cluster.endpoints = facts.collect();
     cluster
 }
 
@@ -66,7 +71,7 @@ fn unreached_in_metrics(probe: &Probe, members: &[HexMemberId]) -> Option<Unreac
     Some(missing.map(|id| (*id, failure)).collect())
 }
 
-fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
+fn endpoint_facts(probe: &Probe, is_logged_in: bool) -> Option<EndpointFacts> {
     let mut histories = probe.metrics.series("kvorum_history_info", ["history"]);
     let status = probe.status.as_ref();
     let members = probe.members.iter();
@@ -79,6 +84,7 @@ fn endpoint_facts(probe: &Probe) -> Option<EndpointFacts> {
         is_given: probe.is_given,
         is_proxy: probe.is_proxy,
         is_serving: probe.is_serving,
+        refuses_login: is_logged_in && probe.lacks_user,
         member: probe.id()?,
         history: histories.next().map(|([id], _)| id.to_owned()),
         leader: status
@@ -273,6 +279,7 @@ mod tests {
             is_proxy: false,
             is_serving: true,
             lacks_login: false,
+            lacks_user: false,
             metrics: MetricsPage(format!("etcd_server_id{{server_id=\"{id}\"}} 1\n{gauge}\n")),
             versions: None,
             status: None,

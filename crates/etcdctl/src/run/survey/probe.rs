@@ -30,6 +30,8 @@ pub(crate) struct Probe {
     pub(crate) is_serving: bool,
     /// Whether the user gave a password that the member could not check.
     pub(crate) lacks_login: bool,
+    /// Whether the member wants a user, and has found none in the certificate.
+    pub(crate) lacks_user: bool,
     /// Empty without an answer.
     pub(crate) metrics: MetricsPage,
     pub(crate) versions: Option<VersionReport>,
@@ -201,6 +203,8 @@ async fn probe_endpoint(
     );
     let is_answered = |error: &Error| error_code(error) != Code::Unavailable;
     let is_serving = status.as_ref().err().is_none_or(is_answered);
+    let is_anonymous = |error| error_code(error) == Code::InvalidArgument;
+    let lacks_user = !lacks_login && status.as_ref().is_err_and(is_anonymous);
     let status = status.ok();
     // While the calls waited, the member may have started, caught up further, or noticed a lost quorum.
     if has_leader.map_or(is_serving, |_| started.elapsed() > METRICS_AGE_MAX)
@@ -225,6 +229,7 @@ async fn probe_endpoint(
         is_proxy,
         is_serving,
         lacks_login,
+        lacks_user,
         metrics,
         versions: versions
             .ok()
