@@ -81,6 +81,26 @@ impl Bucket {
         Ok(None)
     }
 
+    /// The newest revision that a restore could reach in those chains of `cluster` that are `wanted`; 0 if there is none.
+    ///
+    /// # Errors
+    /// A request failed.
+    pub async fn find_newest_revision(
+        &self,
+        cluster: ClusterId,
+        wanted: impl Fn(&ChainId) -> bool,
+    ) -> io::Result<i64> {
+        let ids = self
+            .list_chain_ids(&ChainId::cluster_folder(cluster))
+            .await?;
+        let mut newest = 0;
+        for id in ids.into_iter().filter(wanted) {
+            let tip = self.list_recent(id).await?.tip();
+            newest = newest.max(tip.map_or(0, |it| it.end().revision));
+        }
+        Ok(newest)
+    }
+
     /// Whether the file `name` is in the folder `parent`. A server may deny a request for a missing object, if the
     /// permission to list is limited to a prefix. So this lists the folder.
     pub(crate) async fn has_file(&self, parent: &str, name: &str) -> io::Result<bool> {

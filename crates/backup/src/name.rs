@@ -65,7 +65,8 @@ impl ChainId {
         self.cluster == other.cluster && [None, other.history_tag()].contains(&self.history_tag())
     }
 
-    pub(crate) fn names_other_history_than(&self, history: HistoryId) -> bool {
+    /// Whether the name proves that the chain is not of this history.
+    pub fn names_other_history_than(&self, history: HistoryId) -> bool {
         self.history_tag().is_some_and(|tag| tag != tag_of(history))
     }
 

@@ -167,7 +167,7 @@ impl StartPreview {
                 }
                 Step::Recover => {
                     let scratch = CheckpointDir::scratch(&std::env::temp_dir())?;
-                    let plan = bootstrap::plan_recovery(&start.files, Some(scratch), dialer);
+                    let plan = bootstrap::plan_recovery(&start.files, Some(scratch), dialer, Ok(0));
                     let Some(obstacle) = runtime.block_on(plan)?.obstacle else {
                         break text;
                     };

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use kvorum_config::{Config, EarlyExit, STATUS_FAILED};
-use kvorum_embed::binary::{PeerTlsAndDialer, name_of_failure, name_of_obstacle};
+use kvorum_embed::binary::{BackupSettings, PeerTlsAndDialer, name_of_failure, name_of_obstacle};
 use kvorum_logging::format_error_chain;
 use kvorum_runtime::bootstrap::{self, RecoveryReport};
 use kvorum_runtime::disk::data_directory::{DataDirectory, IfLocked};
@@ -41,6 +41,7 @@ fn to_json(plan: &anyhow::Result<RecoveryReport>) -> Value {
         "format": "kvorum-recovery-plan 1",
         "token": report.and_then(|it| it.token.as_ref().ok()).map(ToString::to_string),
         "revision": report.map(|it| it.revision),
+        "backup_revision": report.and_then(|it| it.backup_revision),
         "refusal": refusal,
         "text": text,
     })
@@ -54,5 +55,18 @@ fn make_plan(config: &Config) -> anyhow::Result<RecoveryReport> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    Ok(runtime.block_on(bootstrap::plan_recovery(directory.files(), None, &dialer))?)
+    let backed_up = find_backup_revision(config, &directory).map_err(|it| format_error_chain(&*it));
+    let plan = bootstrap::plan_recovery(directory.files(), None, &dialer, backed_up);
+    Ok(runtime.block_on(plan)?)
+}
+
+fn find_backup_revision(config: &Config, directory: &DataDirectory) -> anyhow::Result<i64> {
+    let Some(backup) = BackupSettings::from_config(config)? else {
+        return Ok(0);
+    };
+    let history = directory.files().load()?.best();
+    Ok(
+        backup
+            .find_newest_revision(history.context("this member has no record of its history")?)?,
+    )
 }

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
-use kvorum_backup::{Founders, Policy};
+use kvorum_backup::{ChainId, Founders, Policy};
 use kvorum_backup_store::{Bucket, Location, Recipients, describe_key_path};
 use kvorum_config::Config;
+use kvorum_member::history::HistoryRecord;
 use kvorum_member::start::NewMember;
 use kvorum_runtime::memory::MemoryPlan;
 use tracing::warn;
@@ -97,6 +98,19 @@ impl BackupSettings {
     /// The backup would fail.
     pub fn check_access(&self) -> io::Result<()> {
         (self.bucket).run_once(ACCESS_TIMEOUT, self.bucket.check_access())
+    }
+
+    /// The newest revision that the backup has of the history in `record`; 0 if there is none.
+    ///
+    /// # Errors
+    /// The backup cannot be listed.
+    pub fn find_newest_revision(&self, record: HistoryRecord) -> io::Result<i64> {
+        let history = record.stamp.id();
+        let is_own = |id: &ChainId| !history.is_some_and(|it| id.names_other_history_than(it));
+        let listing = self
+            .bucket
+            .find_newest_revision(record.owner.cluster, is_own);
+        self.bucket.run_once(ACCESS_TIMEOUT, listing)
     }
 }
 

@@ -170,6 +170,9 @@ pub struct RecoveryPlan<'a> {
     pub(super) peers: Vec<(&'a ClusterMember, PeerAnswer)>,
     /// The last revision that is kept.
     pub revision: i64,
+    /// The newest revision in the member's continuous backup, which the lost members may have written to as well; or why
+    /// that is unknown. It is 0 without a backup.
+    pub backup_revision: Result<i64, String>,
 }
 
 /// What a running peer's data has to do with the survivor's.
@@ -385,6 +388,18 @@ impl fmt::Display for RecoveryPlan<'_> {
                 "At risk: every write after that revision. This member is a learner, so no write\n\
                  has waited for it. The recovery makes it the only voter."
             )?;
+        }
+        match &self.backup_revision {
+            Ok(newest) if *newest > self.revision => writeln!(
+                f,
+                "Lost: acknowledged writes up to revision {newest}, which the continuous backup has.\n\
+                 To keep them, restore that backup instead of recovering."
+            )?,
+            Ok(_) => {}
+            Err(error) => writeln!(
+                f,
+                "At risk: writes that only the continuous backup has. It cannot be listed: {error}"
+            )?,
         }
         let mut name = |before: &str, names: String, after: &str| match names.is_empty() {
             true => Ok(()),

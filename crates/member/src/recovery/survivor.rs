@@ -254,6 +254,7 @@ impl Survivor {
             membership: &self.committed_membership,
             peers: answers.collect(),
             revision: self.state.read_view().keys.current_revision(),
+            backup_revision: Ok(0),
         };
         plan.ignore_other_clusters();
         plan

@@ -37,6 +37,8 @@ pub struct RecoveryReport {
     pub token: Result<RecoveryToken, RecoveryObstacle>,
     /// The last revision that is kept.
     pub revision: i64,
+    /// The newest revision in the continuous backup, if that is known.
+    pub backup_revision: Option<i64>,
     /// Why [`recover`] would refuse, given the same answers of the peers.
     pub obstacle: Option<RecoveryObstacle>,
 }
@@ -69,16 +71,19 @@ pub async fn plan_recovery(
     files: &HistoryFiles<OsVfs>,
     scratch: Option<CheckpointDir<ScratchVfs>>,
     dialer: &Dialer,
+    backup_revision: Result<i64, String>,
 ) -> Result<RecoveryReport, Refusal> {
     let log = wal::read(&files.vfs, &files.wal)?;
     let mut survivor = Survivor::load(files, log, Purpose::Inspect(scratch)).map_err(refusal)?;
     let answers = ask_peers(&mut survivor, dialer).await;
-    let plan = survivor.plan(&answers);
+    let mut plan = survivor.plan(&answers);
+    plan.backup_revision = backup_revision;
     Ok(RecoveryReport {
         text: plan.to_string(),
         assessment: format!("{plan:#}"),
         token: plan.token(),
         revision: plan.revision,
+        backup_revision: plan.backup_revision.clone().ok().filter(|it| *it > 0),
         obstacle: plan.check_ready().err(),
     })
 }

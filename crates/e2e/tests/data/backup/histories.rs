@@ -77,6 +77,30 @@ fn recovery_is_recorded() {
     site.assert_restores(&format!("verify --to-revision {old}"), old);
 }
 
+#[test]
+fn recovery_plan_names_the_writes_that_only_the_backup_has() {
+    let Some(mut site) = Site::new(&[Kvorum; 3], None) else {
+        return;
+    };
+    site.launch(&[]);
+    site.put_and_ship("old");
+    site.cluster.wait_for_equal_hashes();
+    site.cluster.terminate(2);
+    let late = site.put_and_ship("late");
+    (0..2).for_each(|member| site.cluster.kill(member));
+    let plan = |member| {
+        let mut command = site.cluster.build_launch_command(member);
+        site.run(command.arg("--kvorum-recover=plan")).stdout
+    };
+    let (behind, current) = (plan(2), plan(0));
+    let loss = format!("Lost: acknowledged writes up to revision {late},");
+    assert!(behind.contains(&loss), "{behind}");
+    assert!(
+        current.contains("Kept: ") && !current.contains("backup"),
+        "{current}"
+    );
+}
+
 /// Moving the old folder back lowered the revision, so watchers missed changes, and exports asked for a chain.
 #[test]
 fn restore_is_undone_by_restoring_the_data_that_it_has_set_aside() {
