@@ -2,10 +2,10 @@
 //!
 //! A preview has a token, as the plan of `etcdctl undo` has: the revision that the cluster would go on with, and a
 //! fingerprint of the source and of the cluster's condition. `--confirm` gives that token. `--yes` stands for the tokens
-//! that previews have left in the directory, and for anything but a repetition if they have left none.
+//! that previews have left in the directory, and for anything without a known [`Loss`] if they have left none.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fmt, fs};
 
 use serde::Serialize;
 
@@ -20,24 +20,43 @@ pub(super) enum Consent {
     Token(String),
 }
 
+/// A loss of writes that the operator is unlikely to mean. It needs a preview.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(super) enum Loss {
+    RepeatedRestore,
+    WritesInBackup,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::RepeatedRestore => {
+                "this restore has been carried out already, and another one would discard the writes since"
+            }
+            Self::WritesInBackup => {
+                "the backup has writes that this recovery would lose, and that --restore would keep"
+            }
+        })
+    }
+}
+
 pub(super) fn token(revision: i64, subject: impl Serialize) -> String {
     format!("{revision}-{}", &fingerprint(subject)[..TOKEN_DIGITS])
 }
 
-/// Returns whether to go on with what has this `token`, or why the consent does not hold. `is_repetition` says that the
-/// same command has restored the cluster already.
+/// Returns whether to go on with what has this `token`, or why the consent does not hold.
 pub(super) fn decide(
     consent: &Consent,
     token: &str,
     previews: &[String],
-    is_repetition: bool,
+    loss: Option<Loss>,
 ) -> Result<bool, String> {
     let seen = match consent {
         Consent::None => return Ok(false),
         Consent::Yes => previews,
         Consent::Token(given) => std::slice::from_ref(given),
     };
-    if seen.iter().any(|it| it == token) || seen.is_empty() && !is_repetition {
+    if seen.iter().any(|it| it == token) || seen.is_empty() && loss.is_none() {
         return Ok(true);
     }
     let parts = |token: &str| {
@@ -48,7 +67,7 @@ pub(super) fn decide(
     };
     let (revision, subject) = parts(token);
     let reason = match seen.iter().map(|it| parts(it)).rfind(|it| it.1 == subject) {
-        _ if is_repetition => "this restore has been carried out already, and another one would discard the writes since".to_owned(),
+        _ if let Some(loss) = loss => loss.to_string(),
         Some((shown, _)) => format!("the preview has shown revision {shown}, but now it would be {revision}"),
         None => "this is not what the preview has shown: the source, the options or the cluster have changed".to_owned(),
     };
@@ -87,7 +106,7 @@ impl Previews {
 
 #[cfg(test)]
 mod tests {
-    use super::{Consent, decide};
+    use super::{Consent, Loss, decide};
 
     #[test]
     fn consent_holds_only_for_what_was_shown() {
@@ -111,7 +130,8 @@ mod tests {
             (given(""), "", false, "not what the preview"),
         ] {
             let tokens = Vec::from_iter(previews.split_whitespace().map(str::to_owned));
-            let decision = format!("{:?}", decide(&consent, "5-aa", &tokens, is_repetition));
+            let loss = is_repetition.then_some(Loss::RepeatedRestore);
+            let decision = format!("{:?}", decide(&consent, "5-aa", &tokens, loss));
             assert!(
                 decision.contains(expected),
                 "{previews} {is_repetition}: {decision}"

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use kvorum_cli::{CommandError, print_text};
 
-use super::confirmation::{self, Consent, Previews};
+use super::confirmation::{self, Consent, Loss, Previews};
 use super::guards::{Findings, review_check};
 use super::host::Host;
 use super::plan::{Action, Phase, plan};
@@ -49,7 +49,15 @@ impl Driver<'_> {
             match action {
                 Action::Run(steps) => {
                     let waits = steps.iter().any(|it| it.1 == Step::WaitUntilReady);
+                    let checks = steps.iter().any(|it| matches!(it.1, Step::Check(_)));
                     let result = self.run_steps(steps);
+                    // The first restore has changed the backup, and the remedies above would lead to a second one.
+                    if result.is_err() && checks && self.loss() == Some(Loss::RepeatedRestore) {
+                        return Err(CommandError::error(format!(
+                            "{}\nThe data is unchanged. Unless you want that, there is nothing left to do.",
+                            Loss::RepeatedRestore
+                        )));
+                    }
                     if result.is_err() && waits && self.restore.is_some() {
                         print_text(UNFINISHED_RESTORE);
                     }
@@ -105,6 +113,7 @@ impl Driver<'_> {
             Answer::Output(output) if *step == Step::PlanRecovery => {
                 let plan = RecoveryPlan::find(&output)?;
                 self.revision = plan.revision.unwrap_or_default();
+                view.is_behind_backup = plan.backup_revision > plan.revision;
                 view.recovery_token = Some(plan.token.ok_or(plan.text.clone())?);
                 return Ok(Findings {
                     lines: vec![plan.text],
@@ -143,6 +152,18 @@ impl Driver<'_> {
         }
     }
 
+    fn loss(&self) -> Option<Loss> {
+        let is_repetition = self.restore.as_ref().is_some_and(|restore| {
+            self.views.iter().any(|it| {
+                it.ledger()
+                    .has_restored(&restore.request, it.facts.state.last_restore.as_deref())
+            })
+        });
+        let is_behind_backup = self.views.iter().any(|it| it.is_behind_backup);
+        (is_repetition.then_some(Loss::RepeatedRestore))
+            .or(is_behind_backup.then_some(Loss::WritesInBackup))
+    }
+
     /// Returns false if this run is only a preview.
     fn confirm(&self) -> Result<bool, CommandError> {
         // A restore that has happened since the preview changes this, and so does a host that has been lost since.
@@ -151,23 +172,18 @@ impl Driver<'_> {
                 .iter()
                 .map(|it| (&it.name, &it.facts.new.token, &it.facts.state.last_restore)),
         );
-        let token = confirmation::token(
-            self.revision,
-            (self.restore.as_ref().map(|it| &it.source), cluster),
-        );
-        let is_repetition = self.restore.as_ref().is_some_and(|restore| {
-            self.views.iter().any(|it| {
-                it.ledger()
-                    .has_restored(&restore.request, it.facts.state.last_restore.as_deref())
-            })
-        });
+        let (source, loss) = (self.restore.as_ref().map(|it| &it.source), self.loss());
+        let token = confirmation::token(self.revision, (source, cluster, loss));
         let previews = self.previews().expect("only these tasks ask");
-        let decision = confirmation::decide(&self.consent, &token, &previews.read(), is_repetition);
-        let is_confirmed = decision.map_err(|reason| match self.run.replays_backup && !is_repetition {
+        let decision = confirmation::decide(&self.consent, &token, &previews.read(), loss);
+        let is_confirmed = decision.map_err(|reason| match self.run.replays_backup && loss.is_none() {
             true => CommandError::error(reason + "\nTo hold on to a state while the backup moves on, give its --to-revision."),
             false => CommandError::error(reason),
         })?;
         if !is_confirmed {
+            if let Some(loss) = loss {
+                print_text(&format!("warning: {loss}\n"));
+            }
             if let Err(error) = previews.add(&token) {
                 print_text(&format!(
                     "warning: cannot note this preview in the directory, so only --confirm is tied to it: {error}\n"
@@ -192,6 +208,10 @@ impl Driver<'_> {
                 // The directory comes first, so that an interrupted run does not make it look like an old copy.
                 self.wanted.save_generation(&view.name, ledger.generation);
             }
+            if self.run.task.is_routine() {
+                ledger.files.clear();
+            }
+            ledger.files.extend(self.wanted.file_names(&view.name));
             if let Some(restore) = &self.restore {
                 ledger.note_restore(&restore.request, view.facts.state.last_restore.as_deref());
             }

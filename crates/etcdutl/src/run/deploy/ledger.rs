@@ -5,6 +5,8 @@
 //! checkout. And a value that the host has had before is an ordinary revert if the directory is current. Only both together
 //! show that an old copy is about to take a change back.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// A host forgets the oldest of its replaced values beyond this number.
@@ -24,6 +26,9 @@ pub(super) struct Ledger {
     /// The requests of the restores that were carried out before that one, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier_restores: Vec<String>,
+    /// The names of the files that deploys have installed. Only these are ever removed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) files: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +47,11 @@ struct StartedRestore {
 }
 
 impl Ledger {
+    /// A damaged ledger proves nothing, and the next change replaces it.
+    pub(super) fn parse(text: &[u8]) -> Self {
+        serde_json::from_slice(text).unwrap_or_default()
+    }
+
     /// Whether a directory of this `generation` would take a change back by installing `value`.
     pub(super) fn is_roll_back(&self, generation: u64, value: &String) -> bool {
         generation < self.generation && self.replaced.contains(value)

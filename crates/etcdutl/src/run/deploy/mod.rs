@@ -120,7 +120,10 @@ fn connect<'a>(
     };
     let (ssh, mut hosts, mut missing) = (line.string_flag("ssh"), Vec::new(), Vec::new());
     for &member in members {
-        let (name, setup) = (&member.name, wanted.setup(&member.name, wait_seconds)?);
+        let (name, setup) = (
+            &member.name,
+            wanted.setup(&member.name, task, wait_seconds)?,
+        );
         match Host::connect(member, &ssh)? {
             Some(mut host) => {
                 host.run(&Step::Begin(setup))?;

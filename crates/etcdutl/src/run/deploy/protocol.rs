@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Both sides must have the same. Raise it with every change of this file.
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 pub(super) const MARK: &str = "kvorum-deploy:";
 /// Where a host's programs are looked up, whatever the `PATH` of the login is. The distribution's come first.
 pub(super) const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin";
@@ -87,6 +87,8 @@ pub(super) struct Setup {
     pub(super) client: BTreeMap<String, String>,
     /// How long the member may take to start, or the others to be able to spare it. 0 means without a limit.
     pub(super) wait_seconds: u64,
+    /// Whether the files that earlier runs have installed, and that this one does not send, are removed.
+    pub(super) removes_files: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -32,6 +32,7 @@ pub(super) struct StartStep {
 pub(super) struct RecoveryPlan {
     pub(super) token: Option<String>,
     pub(super) revision: Option<i64>,
+    pub(super) backup_revision: Option<i64>,
     pub(super) text: String,
 }
 

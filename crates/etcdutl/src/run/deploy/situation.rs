@@ -63,6 +63,8 @@ pub(super) struct HostView {
     pub(super) health: Health,
     /// Known from the step `PlanRecovery` on.
     pub(super) recovery_token: Option<String>,
+    /// Likewise: the backup has writes that a recovery from this member would lose.
+    pub(super) is_behind_backup: bool,
 }
 
 impl HostView {
@@ -70,9 +72,8 @@ impl HostView {
         in_effect(&self.facts.settings)
     }
 
-    /// A damaged ledger proves nothing, and the next change replaces it.
     pub(super) fn ledger(&self) -> Ledger {
-        serde_json::from_slice(&self.facts.ledger).unwrap_or_default()
+        Ledger::parse(&self.facts.ledger)
     }
 
     /// What the member has to restart for.

@@ -10,6 +10,7 @@ use kvorum_proto::comment;
 
 use super::host::Host;
 use super::protocol::{FileName, SERVICE_LINES, Setup};
+use super::situation::Task;
 use crate::files::file_error;
 use crate::run::init::environment::{is_essential, is_identity};
 use crate::run::init::hosts::Member;
@@ -116,7 +117,12 @@ impl WantedState {
     }
 
     /// Takes the place of a member's files, and the variables for its `etcdctl`, from its `etcdctl.env`.
-    pub(super) fn setup(&self, member: &str, wait_seconds: u64) -> Result<Setup, CommandError> {
+    pub(super) fn setup(
+        &self,
+        member: &str,
+        task: Task,
+        wait_seconds: u64,
+    ) -> Result<Setup, CommandError> {
         let path = self.member_folder(member).join(CLIENT_SETTINGS);
         let text = settings_file::read(self.files[member].get(CLIENT_SETTINGS).unwrap_or(&path))?;
         // The file is for a shell, and has nothing but `export` that systemd would not read alike.
@@ -142,6 +148,7 @@ impl WantedState {
             directory: directory.to_owned(),
             client,
             wait_seconds,
+            removes_files: task.is_routine(),
         })
     }
 
@@ -161,6 +168,10 @@ impl WantedState {
         let header = b"# Written by `etcdutl deploy`. Make changes where you run that.\n";
         let text = [header, &settings_file::format(&self.settings[member])[..]].concat();
         host.send_text(FileName::Installed(MEMBER_SETTINGS.to_owned()), &text)
+    }
+
+    pub(super) fn file_names(&self, member: &str) -> impl Iterator<Item = String> {
+        self.files[member].keys().cloned()
     }
 
     pub(super) fn generation(&self, member: &str) -> u64 {

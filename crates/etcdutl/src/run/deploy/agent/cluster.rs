@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvorum_net::dial::{Destination, DialOptions, dial};
 use kvorum_net::dns::block_on_lookups;
 
-use super::system::{Outcome, command, failed, run, say};
+use super::system::{Outcome, command, failed, run, run_wait, say};
 use crate::run::deploy::protocol::{Health, Setup};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,14 +94,17 @@ impl Client {
             name, wait_seconds, ..
         }: &Setup,
     ) -> Outcome {
-        let waited = self.status(&[
+        let (mut status, timeout) = (self.command(), format!("{wait_seconds}s"));
+        status.args([
+            "status",
             "--wait",
             "--timeout",
-            &format!("{wait_seconds}s"),
+            &timeout,
             "--can-stop",
             name,
         ]);
-        waited.map_err(|status| {
+        let purpose = "waits until the others can spare it; `etcdctl status` shows why they cannot";
+        run_wait(&mut status, purpose).map(drop).map_err(|status| {
             format!(
                 "{status}\nMend the cluster, or take back the last change, and run this again.\n\
                  To accept an outage instead, first run `systemctl stop kvorum` on {name}."
@@ -110,7 +113,9 @@ impl Client {
     }
 
     pub(super) fn check_health(&self, was_healthy: bool) -> Outcome {
-        match self.status(&["--wait", "--timeout", "20s"]) {
+        let mut status = self.command();
+        status.args(["status", "--wait", "--timeout", "20s"]);
+        match run_wait(&mut status, "waits for the cluster's health") {
             Err(status) if was_healthy => {
                 return Err(format!(
                     "{status}\nThe cluster was healthy before the restarts, once all members had started. If a new setting is the cause, change it back with --set."
@@ -119,7 +124,7 @@ impl Client {
             Err(status) => say(format!(
                 "{status}\nwarning: the cluster is still not healthy after the restarts"
             )),
-            Ok(()) => {}
+            Ok(_) => {}
         }
         Ok(())
     }

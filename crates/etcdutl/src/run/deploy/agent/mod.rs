@@ -116,7 +116,7 @@ impl Session {
         Ok(Self {
             _on_signal: on_signal.map_err(|error| error.to_string())?,
             client: Client::find(&setup, FILES)?,
-            stage: Stage::open(&account, &setup.directory)?,
+            stage: Stage::open(&account, &setup)?,
             setup,
             account,
             variables: Values::default(),

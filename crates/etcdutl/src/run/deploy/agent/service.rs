@@ -1,17 +1,16 @@
 //! Stops and starts the member, and waits for it.
 
 use std::fs::{self, File};
-use std::io;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
-
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::time::Instant;
 
 use super::super::guards::describe_removal;
 use super::Session;
 use super::folders::HOME;
 use super::inspect::SUPERSEDED;
-use super::system::{Outcome, failed, ignore_missing, say, sync};
+use super::system::{
+    Outcome, QUIET_TIME, failed, ignore_missing, pause_unless_operator_leaves, say, sync,
+};
 use super::unit::{self, Values, systemctl};
 use crate::run::deploy::protocol::Effects;
 
@@ -20,12 +19,6 @@ const EXITED: &str = "1";
 const KILLED: [&str; 2] = ["2", "3"];
 /// A member exits once in order to be replaced or repaired, so only more restarts than this are a failure.
 const RESTARTS_MAX: u32 = 2;
-/// After this long, the operator learns what the member waits for.
-const QUIET_TIME: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 500_000_000,
-};
 
 impl Session {
     pub(super) fn pause(&self) -> Outcome {
@@ -123,14 +116,7 @@ impl Session {
                 say(status);
                 reported = status.to_owned();
             }
-            // Input during a step can only be its end.
-            if poll(
-                &mut [PollFd::new(&io::stdin(), PollFlags::IN)],
-                Some(&POLL_INTERVAL),
-            ) == Ok(1)
-            {
-                return Err("the operator has left".to_owned());
-            }
+            pause_unless_operator_leaves()?;
         }
     }
 }

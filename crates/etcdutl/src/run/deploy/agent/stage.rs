@@ -1,6 +1,6 @@
 //! Holds a member's new files until they are installed, and installs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown};
@@ -9,13 +9,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::folders::{HOME, contents, create_public};
 use super::system::{
-    Account, Outcome, command, failed, ignore_missing, read_if_present, run, sync,
+    Account, Outcome, command, failed, ignore_missing, read_if_present, run, say, sync,
 };
 use super::unit::DROP_IN;
 use super::volumes::NOTED_MOUNTS;
 use crate::files::create_directories;
 use crate::run::deploy::digest::fingerprint;
-use crate::run::deploy::protocol::{FileName, ONCE, SERVICE_LINES};
+use crate::run::deploy::ledger::Ledger;
+use crate::run::deploy::protocol::{FileName, LEDGER, ONCE, SERVICE_LINES, Setup};
 use crate::run::init::instructions::MEMBER_SETTINGS;
 
 pub(super) const STAGE: &str = "/run/kvorum-deploy";
@@ -36,6 +37,8 @@ pub(super) struct Stage {
     /// The same for [`NOTED_MOUNTS`].
     pub(super) mounts: String,
     pub(super) has_once: bool,
+    /// The files that earlier runs have installed, if this one is to remove those that it lacks.
+    installed: BTreeSet<String>,
 }
 
 /// Removes what a session has staged, or one that was killed.
@@ -47,13 +50,15 @@ pub(super) fn clear(account: &Account) {
 }
 
 impl Stage {
-    pub(super) fn open(account: &Account, directory: &str) -> Outcome<Self> {
+    pub(super) fn open(account: &Account, setup: &Setup) -> Outcome<Self> {
         clear(account);
         create_directories(FILES.as_ref()).map_err(failed("create", FILES))?;
+        let directory = PathBuf::from(&setup.directory);
+        let ledger = read_if_present(directory.join(LEDGER))?.filter(|_| setup.removes_files);
         let rpm_settings = "/etc/sysconfig/kvorum";
         Ok(Self {
             account: account.clone(),
-            directory: directory.into(),
+            directory,
             settings_path: if Path::new(rpm_settings).exists() {
                 rpm_settings
             } else {
@@ -62,6 +67,7 @@ impl Stage {
             drop_in: String::new(),
             mounts: String::new(),
             has_once: false,
+            installed: Ledger::parse(&ledger.unwrap_or_default()).files,
         })
     }
 
@@ -106,17 +112,31 @@ impl Stage {
     fn names(&self) -> Outcome<Vec<PathBuf>> {
         let staged = contents(FILES.as_ref()).map_err(failed("open", FILES))?;
         let names = staged.iter().filter_map(|it| it.file_name());
-        let names = names.filter(|it| *it != MEMBER_SETTINGS && *it != SERVICE_LINES);
+        let names = names.filter(|it| {
+            ![MEMBER_SETTINGS, SERVICE_LINES, LEDGER]
+                .iter()
+                .any(|own| it == own)
+        });
         Ok(names
             .map(PathBuf::from)
             .chain([SERVICE_LINES.into()])
             .collect())
     }
 
-    /// The old and the new fingerprint of each of those that would change.
+    /// The installed files that have been deleted from the cluster's directory.
+    fn retired(&self) -> impl Iterator<Item = &String> {
+        (self.installed.iter())
+            .filter(|it| *it != SERVICE_LINES && !Path::new(FILES).join(it).exists())
+    }
+
+    /// The old and the new fingerprint of each file that would change.
     pub(super) fn file_changes(&self) -> Outcome<BTreeMap<String, [Option<String>; 2]>> {
         let mut changes = BTreeMap::new();
-        for name in self.names()? {
+        for name in self
+            .names()?
+            .into_iter()
+            .chain(self.retired().map(PathBuf::from))
+        {
             let old = read_if_present(self.directory.join(&name))?;
             let new = read_if_present(Path::new(FILES).join(&name))?;
             if old != new {
@@ -132,7 +152,10 @@ impl Stage {
     /// Whether `path` is in the member's directory, and will not be there.
     pub(super) fn will_lack(&self, path: &str) -> bool {
         let name = Path::new(path).strip_prefix(&self.directory);
-        name.is_ok_and(|name| !Path::new(path).exists() && !Path::new(FILES).join(name).exists())
+        name.is_ok_and(|name| {
+            self.retired().any(|it| name == it)
+                || !Path::new(path).exists() && !Path::new(FILES).join(name).exists()
+        })
     }
 
     /// Creates [`VIEW`] and [`NEW_ONCE`].
@@ -149,6 +172,9 @@ impl Stage {
                 .args(["--archive", "--remove-destination", "-T"])
                 .arg(source)
                 .arg(VIEW))?;
+        }
+        for path in self.retired().map(|it| Path::new(VIEW).join(it)) {
+            ignore_missing(fs::remove_file(&path)).map_err(failed("remove", &path))?;
         }
         self.protect(VIEW.as_ref())
     }
@@ -190,6 +216,16 @@ impl Stage {
             &self.directory.join(MEMBER_SETTINGS),
         ] {
             has_changed |= self.put(settings.as_deref(), target, 0o640)?;
+        }
+        // The old settings may need these files, and the old ledger names them until they are gone.
+        for name in self.retired() {
+            if self.put(None, &self.directory.join(name), 0o640)? {
+                say(format!("removed {name}"));
+                has_changed = true;
+            }
+        }
+        if let Some(ledger) = staged(LEDGER.as_ref())? {
+            self.put(Some(&ledger), &self.directory.join(LEDGER), 0o640)?;
         }
         // `cp -b` and editors leave this copy, with the same secrets.
         let copy = format!("{}~", self.settings_path);

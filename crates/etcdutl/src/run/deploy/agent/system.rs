@@ -2,16 +2,25 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Read, Write as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::thread;
+use std::process::{Command, Output, Stdio};
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use crate::files::io_error;
 use crate::run::deploy::protocol::{MARK, Reply, SYSTEM_PATH};
+
+/// After this long, the operator learns what a step waits for.
+pub(super) const QUIET_TIME: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 500_000_000,
+};
 
 /// The error is a text for the operator.
 pub(super) type Outcome<T = ()> = Result<T, String>;
@@ -47,6 +56,62 @@ pub(super) fn run(command: &mut Command) -> Outcome<String> {
     let output = command
         .output()
         .map_err(failed("run", command.get_program()))?;
+    judge(command, &output)
+}
+
+/// Like [`run`], for a command that only waits. It is killed when the operator leaves, so that the host's lock is free
+/// for the next run. If it takes long, the operator is told the `purpose`.
+pub(super) fn run_wait(command: &mut Command, purpose: &str) -> Outcome<String> {
+    let spawned = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn();
+    let mut child = spawned.map_err(failed("run", command.get_program()))?;
+    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let (start, mut purpose) = (Instant::now(), Some(purpose));
+    thread::scope(|scope| {
+        let readers = [scope.spawn(|| drain(stdout)), scope.spawn(|| drain(stderr))];
+        while !readers.iter().all(ScopedJoinHandle::is_finished) {
+            if let Err(left) = pause_unless_operator_leaves() {
+                let _ = child.kill().and_then(|()| child.wait());
+                return Err(left);
+            }
+            if let Some(purpose) = purpose.take_if(|_| start.elapsed() > QUIET_TIME) {
+                say(purpose);
+            }
+        }
+        let [stdout, stderr] = readers.map(|it| it.join().expect("reading does not panic"));
+        let status = child.wait().map_err(failed("run", command.get_program()))?;
+        judge(
+            command,
+            &Output {
+                status,
+                stdout,
+                stderr,
+            },
+        )
+    })
+}
+
+fn drain(pipe: Option<impl Read>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let _ = pipe.expect("it is piped").read_to_end(&mut bytes);
+    bytes
+}
+
+/// Waits between two looks at something that takes time.
+pub(super) fn pause_unless_operator_leaves() -> Outcome {
+    // Input during a step can only be its end.
+    match poll(
+        &mut [PollFd::new(&io::stdin(), PollFlags::IN)],
+        Some(&POLL_INTERVAL),
+    ) {
+        Ok(1) => Err("the operator has left".to_owned()),
+        _ => Ok(()),
+    }
+}
+
+fn judge(command: &Command, output: &Output) -> Outcome<String> {
     let text = |bytes| String::from_utf8_lossy(bytes).trim_end().to_owned();
     if output.status.success() {
         return Ok(text(&output.stdout));
