@@ -88,6 +88,8 @@ fn recovery_plan_names_the_writes_that_only_the_backup_has() {
     site.cluster.terminate(2);
     let late = site.put_and_ship("late");
     (0..2).for_each(|member| site.cluster.kill(member));
+    let url = format!("--kvorum-backup-url={}", site.url);
+    site.cluster.add_flags(2, &[&url]);
     let plan = |member| {
         let mut command = site.cluster.build_launch_command(member);
         site.run(command.arg("--kvorum-recover=plan")).stdout
