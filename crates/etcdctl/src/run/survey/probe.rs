@@ -120,7 +120,9 @@ fn check_same_cluster(probes: &[Probe]) -> Result<(), CommandError> {
         && let Some((other, _)) = clusters.find(|it| it.1 != id)
     {
         return Err(CommandError::error(format!(
-            "{first} and {other} belong to different clusters"
+            "{first} and {other} belong to different clusters\n\
+             If one is a mistake in --endpoints, leave it out. If it is left from before a restore, clients see different \
+             data: stop its member, save its data if you need that, and replace it."
         )));
     }
     Ok(())
