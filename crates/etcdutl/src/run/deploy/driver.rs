@@ -51,12 +51,9 @@ impl Driver<'_> {
                     let waits = steps.iter().any(|it| it.1 == Step::WaitUntilReady);
                     let checks = steps.iter().any(|it| matches!(it.1, Step::Check(_)));
                     let result = self.run_steps(steps);
-                    // The first restore has changed the backup, and the remedies above would lead to a second one.
-                    if result.is_err() && checks && self.loss() == Some(Loss::RepeatedRestore) {
-                        return Err(CommandError::error(format!(
-                            "{}\nThe data is unchanged. Unless you want that, there is nothing left to do.",
-                            Loss::RepeatedRestore
-                        )));
+                    // The first restore has changed the backup, and the check's remedy may lead to a second one.
+                    if let Some(loss) = self.loss().filter(|_| result.is_err() && checks) {
+                        print_text(&format!("warning: {loss}\n"));
                     }
                     if result.is_err() && waits && self.restore.is_some() {
                         print_text(UNFINISHED_RESTORE);
@@ -176,6 +173,10 @@ impl Driver<'_> {
         let token = confirmation::token(self.revision, (source, cluster, loss));
         let previews = self.previews().expect("only these tasks ask");
         let decision = confirmation::decide(&self.consent, &token, &previews.read(), loss);
+        // An interrupted run has left its previews, which would hold up the next restore.
+        if decision.is_err() && loss == Some(Loss::RepeatedRestore) {
+            previews.clear();
+        }
         let is_confirmed = decision.map_err(|reason| match self.run.replays_backup && loss.is_none() {
             true => CommandError::error(reason + "\nTo hold on to a state while the backup moves on, give its --to-revision."),
             false => CommandError::error(reason),

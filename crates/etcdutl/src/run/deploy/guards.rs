@@ -271,6 +271,12 @@ fn guard_next_start(run: &Run, host: &HostView, report: &CheckReport) -> Option<
     let stranger = (report.restore_waits_for.iter()).find(|it| !run.peer_urls.contains(*it));
     Some(if let Some(step) = step("refuse_recovery") {
         format!("next start: the member {}", step.text)
+    } else if let Some(file) = host.foreign_ca.as_ref().filter(|_| run.task.is_routine()) {
+        // The members reload this file, so all of them would lock their clients out at once.
+        format!(
+            "would turn away the cluster's own clients, because {file} lacks the CA of its client.pem.\n\
+             To trust a further CA, append it to the file that the member has now."
+        )
     } else if let Some(url) = stranger {
         format!(
             "would stop and wait for the member at {url}, which runs, but is not in the directory.\n\

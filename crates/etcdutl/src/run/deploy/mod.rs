@@ -92,6 +92,7 @@ pub(super) fn run_deploy(line: &ParsedArgs) -> Result<(), CommandError> {
         join_urls: join_urls(member, &members),
         wanted: wanted.settings[&member.name].clone(),
         generation: wanted.generation(&member.name),
+        foreign_ca: wanted.find_foreign_ca(&member.name),
         ..HostView::default()
     };
     let views = hosts.iter().map(view).collect();

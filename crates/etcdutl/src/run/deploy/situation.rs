@@ -1,6 +1,7 @@
 //! The inputs of the plan: what the operator has asked for, and what is known of each host.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
 
 use super::digest::fingerprint;
 use super::installed::changed_names;
@@ -58,6 +59,8 @@ pub(super) struct HostView {
     pub(super) wanted: Settings,
     /// How many deploys of this member the directory has seen; see [`Ledger`].
     pub(super) generation: u64,
+    /// The CA file for clients that would not vouch for the certificate of the host's own `etcdctl`.
+    pub(super) foreign_ca: Option<String>,
     pub(super) facts: Facts,
     /// Known from the step `AskHealth` on.
     pub(super) health: Health,
@@ -80,10 +83,23 @@ impl HostView {
     pub(super) fn changes(&self) -> Vec<String> {
         let current = self.current();
         let names = changed_names(&current, &self.wanted).into_iter();
+        let rereads = self.wanted.iter().filter(|(name, value)| {
+            current.get(*name) == Some(value) && self.names_changed_file(name, value)
+        });
         names
+            .chain(rereads.map(|it| it.0.as_str()))
             .chain(self.facts.does_drop_in_change.then_some(SERVICE_LINES))
             .map(str::to_owned)
             .collect()
+    }
+
+    /// Whether a setting names a file that changes, and that the member reads only when it starts. It reloads those of the
+    /// settings that end in `_FILE`: certificates, revocation lists and quotas.
+    fn names_changed_file(&self, name: &str, value: &OsStr) -> bool {
+        // `ETCD_AUTH_TOKEN` has its files in a list of options.
+        let value = value.to_string_lossy();
+        let mut files = value.split(',').filter_map(|it| it.trim().rsplit_once('/'));
+        !name.ends_with("_FILE") && files.any(|it| self.facts.file_changes.contains_key(it.1))
     }
 
     pub(super) fn needs_restart(&self, task: Task) -> bool {

@@ -6,7 +6,10 @@ use std::path::{Path, PathBuf};
 
 use kvorum_cli::failure::refuse;
 use kvorum_cli::{CommandError, ParsedArgs, input, print_text};
+use kvorum_net::files::{Roots, read_certificates};
+use kvorum_net::x509::{Chain, Purpose, RefusalKind};
 use kvorum_proto::comment;
+use rustls::pki_types::UnixTime;
 
 use super::host::Host;
 use super::protocol::{FileName, SERVICE_LINES, Setup};
@@ -168,6 +171,21 @@ impl WantedState {
         let header = b"# Written by `etcdutl deploy`. Make changes where you run that.\n";
         let text = [header, &settings_file::format(&self.settings[member])[..]].concat();
         host.send_text(FileName::Installed(MEMBER_SETTINGS.to_owned()), &text)
+    }
+
+    /// Returns the path of the member's CA file for clients, if no CA in it has issued the member's `client.pem`. Other
+    /// faults of these files are for the host's check to report.
+    pub(super) fn find_foreign_ca(&self, member: &str) -> Option<String> {
+        let files = &self.files[member];
+        let trusted = Path::new(self.settings[member].get("ETCD_TRUSTED_CA_FILE")?);
+        let trusted = files.get(trusted.file_name()?.to_str()?)?;
+        let roots = Roots::load(Some(trusted)).ok()?;
+        let certificates = read_certificates(files.get("client.pem")?).ok()?;
+        let (leaf, issuers) = certificates.split_first()?;
+        let chain = Chain::parse(leaf, issuers).ok()?;
+        let refusal =
+            (chain.verify(&roots.certificates, Purpose::Client, UnixTime::now())).err()?;
+        (refusal.kind == RefusalKind::UnknownIssuer).then(|| input::display_path(trusted))
     }
 
     pub(super) fn file_names(&self, member: &str) -> impl Iterator<Item = String> {
