@@ -32,15 +32,17 @@ pub fn heirs_of(cluster: ClusterId, catalog: &Catalog) -> BTreeSet<ClusterId> {
 }
 
 /// The chains with data of clusters other than `own`, without those that have its past. Drills leave them, and clusters that
-/// share a URL by mistake.
+/// share a URL by mistake. So do the members that a restore has left out, if they go on as a cluster.
 pub(crate) fn find_other_clusters_chains(own: ClusterId, catalog: &Catalog) -> BTreeSet<ChainId> {
     let mut clusters = BTreeSet::from_iter(catalog.keys().map(|it| it.cluster));
     clusters.retain(|it| !heirs_of(*it, catalog).contains(&own));
-    let based = catalog.iter().filter(|(_, chain)| !chain.bases.is_empty());
-    (based
-        .map(|(id, _)| *id)
-        .filter(|id| clusters.contains(&id.cluster)))
-    .collect()
+    let is_other = |(id, chain): &(&ChainId, &Chain)| {
+        let has_outlived = chain.successions().next().is_some()
+            && chain.uncontested_successions().next().is_none();
+        !chain.bases.is_empty()
+            && (clusters.contains(&id.cluster) || (id.cluster != own && has_outlived))
+    };
+    catalog.iter().filter(is_other).map(|it| *it.0).collect()
 }
 
 /// What tells a cluster's own chains from others, when its members have lost their data.
@@ -105,5 +107,40 @@ impl Chain {
             Marker::Followed(succession) => Some(*succession),
             _ => None,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_proto::ids::ClusterId;
+
+    use super::{Catalog, Chain, ChainId, Marker, Succession, find_other_clusters_chains};
+    use crate::tests::{at, chain};
+
+    #[test]
+    fn old_cluster_is_another_one_once_it_has_outlived_its_restore() {
+        let [old, restored] = [1, 2].map(|it| ChainId {
+            cluster: ClusterId(it),
+            ..chain(it)
+        });
+        let based = Chain {
+            bases: [at(1)].into(),
+            ..Chain::default()
+        };
+        let mut catalog = Catalog::from([(old, based.clone()), (restored, based)]);
+        let mut mark = |marker| {
+            catalog.get_mut(&old).unwrap().markers.insert(marker);
+            [restored, old]
+                .map(|it| Vec::from_iter(find_other_clusters_chains(it.cluster, &catalog)))
+        };
+        let record = Succession {
+            end: (at(1).index, at(1).time),
+            by: restored,
+        };
+        assert_eq!(mark(Marker::Followed(record)), [vec![], vec![restored]]);
+        assert_eq!(
+            mark(Marker::Outlived(restored)),
+            [vec![old], vec![restored]]
+        );
     }
 }
