@@ -197,6 +197,8 @@ const CASES: &[Case] = &[
     (|c| endpoint_b(c).is_proxy = true, "Note b is a proxy."),
     (|c| gauges(c, 1, "other_history_timestamp_seconds 99990"), "Fail m1 is ignoring a peer that has another history."),
     (|c| gauges(c, 1, "other_history_timestamp_seconds 99900"), ""),
+    (|c| gauges(c, 1, "other_cluster_timestamp_seconds 99990"), "Warn A member of another cluster takes m1 for its peer."),
+    (|c| gauges(c, 1, "other_cluster_timestamp_seconds 99900"), ""),
     (|c| c.corrupt = vec![id(1), id(9)], "Fail The data of m1 differ from the others'. Fail The members' data differ."),
     (|c| { c.no_space.push(id(0)); live(c, 0).space.size = 1e9; }, "Fail No space: writes are refused."),
     (|c| live(c, 1).is_disk_stalled = true, "Fail The disk of m1 has stalled."),

@@ -44,6 +44,8 @@ pub struct Upkeep {
     pub(crate) join_age: Option<f64>,
     /// Since the member last ignored a peer with another history.
     pub(crate) other_history_age: Option<f64>,
+    /// Since a member of another cluster last called it.
+    pub(crate) other_cluster_age: Option<f64>,
     /// Since the member last handed over to a higher priority.
     pub(crate) priority_move_age: Option<f64>,
     pub(crate) is_joining: bool,
@@ -246,6 +248,7 @@ impl Upkeep {
             recovery_age: since("kvorum_recovery_last_timestamp_seconds"),
             replacement_age: admission("replaced"),
             join_age: admission("joined"),
+            other_cluster_age: since("kvorum_other_cluster_timestamp_seconds"),
             other_history_age: since("kvorum_other_history_timestamp_seconds"),
             priority_move_age: since("kvorum_leader_priority_move_timestamp_seconds"),
             is_joining: positive("kvorum_admission_pending").is_some(),
@@ -293,6 +296,7 @@ mod tests {
             (&metrics.diverged_index, 31.0),
             (&metrics.recovery_last, 10.0),
             (&metrics.other_history_time, 11.0),
+            (&metrics.other_cluster_time, 32.0),
             (&metrics.priority_move_time, 22.0),
             (&metrics.admission_pending, 1.0),
             (&metrics.is_replica, 1.0),
@@ -373,6 +377,7 @@ mod tests {
             replacement_age: Some(80.0),
             join_age: Some(79.0),
             other_history_age: Some(89.0),
+            other_cluster_age: Some(68.0),
             priority_move_age: Some(78.0),
             is_joining: true,
             replica_serves: Some(true),

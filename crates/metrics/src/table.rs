@@ -251,6 +251,7 @@ metrics! {
     segments_retired: Gauge => "kvorum_segments_retired", "Replaced segment files that will be deleted after the next checkpoint.";
     segments_unwritten: Gauge => "kvorum_segments_unwritten", "In-memory segments not yet written to disk.";
     history: Gauge["history"] => "kvorum_history_info", "Always 1; the label holds the ID of this member's history, once it has one.";
+    other_cluster_time: Gauge => "kvorum_other_cluster_timestamp_seconds", "Unix time at which a member of another cluster last called this one as its peer; 0 if none ever has.";
     other_history_time: Gauge => "kvorum_other_history_timestamp_seconds", "Unix time at which this member last ignored a peer that has another history; 0 if it never has.";
     priority_move_time: Gauge => "kvorum_leader_priority_move_timestamp_seconds", "Unix time at which this member last began to hand the leadership to a higher priority; 0 if it never has.";
     kvorum_version: Gauge["version"] => "kvorum_build_info", "Always 1; the label holds the Kvorum version.";

@@ -53,6 +53,26 @@ fn disagreement(one: &EndpointFacts, other: &EndpointFacts) -> Option<Text> {
 }
 
 pub(super) fn other_history(_: &ClusterFacts, member: &MemberFacts) -> Option<Finding> {
+    ignored_peer(member).or_else(|| caller_from_other_cluster(member))
+}
+
+/// Only a warning, because hosts that move to a new cluster one by one are called by the old one too.
+fn caller_from_other_cluster(member: &MemberFacts) -> Option<Finding> {
+    let age = member.upkeep()?.other_cluster_age;
+    age.filter(|age| *age < OTHER_HISTORY_SECONDS)?;
+    let summary = text!(
+        "A member of another cluster takes {member} for its peer.",
+        "另一个集群的成员将 {member} 视为其对等成员。"
+    );
+    let remedy = text!(
+        "Members that a restore has left out may be serving the old data as a second cluster. Stop them, save their \
+         data if you need it, and replace them. This finding outlasts its cause by a minute.",
+        "恢复时被排除的成员可能正作为第二个集群提供旧数据。请停止这些成员，按需保存其数据，然后替换它们。原因消除后，此项还会保留一分钟。"
+    );
+    Some(Finding::new(Warn, summary, remedy))
+}
+
+fn ignored_peer(member: &MemberFacts) -> Option<Finding> {
     let age = member.upkeep()?.other_history_age;
     age.filter(|age| *age < OTHER_HISTORY_SECONDS)?;
     let summary = text!(

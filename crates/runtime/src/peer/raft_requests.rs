@@ -3,6 +3,7 @@
 //! Source: etcd v3.7.1 `server/etcdserver/api/rafthttp/http.go`.
 
 use std::convert::identity;
+use std::time::UNIX_EPOCH;
 
 use kvorum_member::cluster::{PEER_VERSION_MIN, SERVER_VERSION, Version};
 use kvorum_proto::ids::MemberId;
@@ -89,6 +90,8 @@ pub(super) fn check_sender_cluster_and_version(
     }
     let cluster = request.header("x-etcd-cluster-id").unwrap_or_default();
     if cluster != local.identity.cluster.to_string() {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        (local.published.metrics().other_cluster_time).set(now.as_secs_f64());
         return refuse("cluster ID mismatch");
     }
     Ok(())

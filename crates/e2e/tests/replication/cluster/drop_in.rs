@@ -83,6 +83,14 @@ fn member_logs_the_cluster_id_mismatch_that_bitnami_scripts_match(subject: Serve
     assert_logs(&cluster, 1, "starting local member");
     cluster.launch(0);
     assert_logs(&cluster, 1, r#""error":"cluster ID mismatch""#);
+    if subject == ServerUnderTest::Kvorum {
+        cluster.poll_until("doctor's finding", || {
+            let mut doctor = Command::new(kvorum_e2e::peers::kvorum_etcdctl_binary());
+            doctor.args(["doctor", "--endpoints", &cluster.endpoint(0)]);
+            let found = run_to_completion(&mut doctor, "", TIMEOUT).stdout;
+            found.contains("A member of another cluster").then_some(())
+        });
+    }
 }
 
 #[test]
