@@ -125,7 +125,8 @@ fn doctor_finds_two_clusters(subject: ServerUnderTest) {
     }
     cluster.restart(0);
     if subject == Kvorum {
-        wait_for_findings(&cluster, &second, "endpoint", 2, "serves nothing");
+        let ids = "endpoint other-history";
+        wait_for_findings(&cluster, &second, ids, 2, "serves nothing");
         cluster.kill(1);
         cluster.wipe_data(1);
     }
