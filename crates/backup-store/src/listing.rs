@@ -81,7 +81,7 @@ impl Bucket {
         Ok(None)
     }
 
-    /// The newest revision that a restore could reach in those chains of `cluster` that are `wanted`; 0 if there is none.
+    /// Returns the newest restorable revision in the `wanted` chains of `cluster`, or 0 if they are empty.
     ///
     /// # Errors
     /// A request failed.

@@ -118,7 +118,7 @@ mod tests {
     use crate::tests::{at, chain};
 
     #[test]
-    fn old_cluster_is_another_one_once_it_has_outlived_its_restore() {
+    fn old_cluster_is_reported_if_it_keeps_running_after_a_restore() {
         let [old, restored] = [1, 2].map(|it| ChainId {
             cluster: ClusterId(it),
             ..chain(it)

@@ -100,7 +100,7 @@ impl BackupSettings {
         (self.bucket).run_once(ACCESS_TIMEOUT, self.bucket.check_access())
     }
 
-    /// The newest revision that the backup has of the history in `record`; 0 if there is none.
+    /// Returns the newest backed-up revision of the history in `record`, or 0 if the backup lacks that history.
     ///
     /// # Errors
     /// The backup cannot be listed.

@@ -78,7 +78,7 @@ fn recovery_is_recorded() {
 }
 
 #[test]
-fn recovery_plan_names_the_writes_that_only_the_backup_has() {
+fn recovery_plan_reports_newer_writes_in_the_backup() {
     let Some(mut site) = Site::new(&[Kvorum; 3], None) else {
         return;
     };

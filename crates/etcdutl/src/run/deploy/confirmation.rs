@@ -44,7 +44,7 @@ pub(super) fn token(revision: i64, subject: impl Serialize) -> String {
     format!("{revision}-{}", &fingerprint(subject)[..TOKEN_DIGITS])
 }
 
-/// Returns whether to go on with what has this `token`, or why the consent does not hold.
+/// Returns whether to carry out the plan with this `token`, or why the consent does not cover it.
 pub(super) fn decide(
     consent: &Consent,
     token: &str,

@@ -27,7 +27,7 @@ pub(super) struct EtcdLeaderGuard {
 }
 
 impl EtcdLeaderGuard {
-    /// Returns true once, when late messages no longer explain what was ignored.
+    /// Returns true in the tick in which the count reaches [`BEHIND_TICKS_MAX`].
     fn note_ignored_message(&mut self, now: u64) -> bool {
         let is_new_tick = self.ignored_at.replace(now) != Some(now);
         self.behind_ticks = self.behind_ticks.saturating_add(is_new_tick.into());
