@@ -31,12 +31,15 @@ const IDLE_PAUSE: Duration = Duration::from_secs(4);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps the cluster version up to date while this member leads, until it stops.
+/// Keeps the cluster version up to date while this member leads, or lacks the version of its leader, until it stops.
 pub async fn keep_cluster_version_updated(member: MemberHandle) {
+    let mut compared_with = MemberId::default();
     while !member.is_stopping() {
         let (current, target) = cluster_version_and_downgrade_target(&member);
         let is_pending = current != target.or(Some(CLUSTER_VERSION));
-        if is_pending && member.is_leader() {
+        if is_pending
+            && (member.is_leader() || is_below_leader(&member, current, &mut compared_with).await)
+        {
             update_cluster_version(&member).await;
         }
         let pause = match current {
@@ -46,6 +49,30 @@ pub async fn keep_cluster_version_updated(member: MemberHandle) {
         };
         sleep(pause).await;
     }
+}
+
+/// Whether the leader has a higher cluster version than `own`. A conversion for an older etcd lowers the version on one
+/// member only, and if Kvorum then takes that directory over again, the leader sees no reason to propose one.
+///
+/// A conversion needs a restart, so a leader that is not ahead is noted in `compared_with`, and is not asked again.
+async fn is_below_leader(
+    member: &MemberHandle,
+    own: Option<Version>,
+    compared_with: &mut MemberId,
+) -> bool {
+    let (id, cluster) = (member.leader(), member.read_view().cluster);
+    let leader = cluster.membership.member(id);
+    let Some(leader) = leader.filter(|_| own.is_some() && id != *compared_with) else {
+        return false;
+    };
+    for url in &leader.peer_urls {
+        match rpc::fetch_versions(&member.dialer(), url, RESPONSE_TIMEOUT).await {
+            Ok(versions) if versions.cluster > own => return true,
+            Ok(_) => *compared_with = id,
+            Err(_) => {}
+        }
+    }
+    false
 }
 
 /// Logs the members that a running downgrade still waits for (`--downgrade-check-time`). This member is always one of

@@ -221,6 +221,10 @@ fn rolling_upgrade_from_3_6_and_downgrade_under_load() {
     }
     rollout.wait_for_cluster_version("3.7");
 
+    // A conversion that comes too late lowers the version in that directory, and the operator goes back to Kvorum.
+    rollout.restart_member_with_binary(0, Some("3.6"), Kvorum);
+    rollout.wait_for_cluster_version("3.7");
+
     // A member that was stopped during a downgrade may restart with the same binary.
     rollout.enable_downgrade();
     rollout.restart_member_with_binary(0, None, Kvorum);
