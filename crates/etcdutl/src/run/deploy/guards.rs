@@ -103,6 +103,12 @@ fn guard_service(task: Task, host: &HostView) -> Option<String> {
             facts.settings_path,
             edited.join(" ")
         )
+    } else if task != Task::Cancel && !facts.taken_addresses.is_empty() {
+        format!(
+            "cannot listen on {}, which another program uses.\n\
+             If that is etcd, switch its members over as the manual's page migrate.md shows. Otherwise stop that program, or choose other ports.",
+            facts.taken_addresses.join(" and ")
+        )
     } else if facts.has_config_file {
         "the service has ETCD_CONFIG_FILE, which turns off all other settings".to_owned()
     } else {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Both sides must have the same. Raise it with every change of this file.
-pub(super) const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 3;
 pub(super) const MARK: &str = "kvorum-deploy:";
 /// Where a host's programs are looked up, whatever the `PATH` of the login is. The distribution's come first.
 pub(super) const SYSTEM_PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin";
@@ -142,6 +142,8 @@ pub(super) struct Facts {
     pub(super) has_config_file: bool,
     /// The folders for data and backups that are in a place which the system cleans.
     pub(super) temporary_folders: Vec<String>,
+    /// The addresses that the member would listen on, and that another program has.
+    pub(super) taken_addresses: Vec<String>,
     /// The files in the member's directory that a setting names, and that it would lack.
     pub(super) missing_files: Vec<String>,
     /// What systemd says about the lines of `service.conf` that it would skip, or that are deprecated.

@@ -8,6 +8,7 @@ use kvorum_member::restore::RestoreRecord;
 
 use super::Session;
 use super::folders::{Folders, contents};
+use super::ports;
 use super::stage::{FILES, STAGE};
 use super::system::{Outcome, failed, ignore_missing, read_if_present, text_of};
 use super::unit::{self, DROP_IN, Values};
@@ -46,6 +47,7 @@ impl Session {
             is_same_data_directory: file_id(old.of("ETCD_DATA_DIR")) == file_id(&self.folders.data),
             has_config_file: !self.variables.of("ETCD_CONFIG_FILE").is_empty(),
             temporary_folders: self.folders.temporary(),
+            taken_addresses: ports::find_taken(&old, &self.variables)?,
             missing_files: self
                 .variables
                 .0

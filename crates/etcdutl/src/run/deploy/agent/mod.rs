@@ -6,6 +6,7 @@
 mod cluster;
 mod folders;
 mod inspect;
+mod ports;
 mod service;
 mod stage;
 mod system;
