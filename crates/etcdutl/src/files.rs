@@ -16,6 +16,8 @@ use kvorum_storage::vfs::{
     BufferedFileWriter, DIRECTORY_MODE, FILE_MODE, OpenMode, OsFile, OsVfs, SyncMode, Vfs as _,
 };
 
+use crate::owner::create_as_owner_of;
+
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) fn etcd_database_path(data_directory: &Path) -> PathBuf {
@@ -122,7 +124,8 @@ pub(crate) fn replace_with_patched_copy(
     let directory = path.parent().unwrap_or(Path::new("."));
     let write = || {
         let new = OpenMode::CreateNew { mode: FILE_MODE };
-        let output = BufferedFileWriter::new(vfs.open(&unfinished, new).map_err(failed)?);
+        let created = create_as_owner_of(path, || vfs.open(&unfinished, new).map_err(failed))?;
+        let output = BufferedFileWriter::new(created);
         let output = rewrite(file, patch, output).map_err(|error| file_error(path, &error))?;
         output.finish().map(drop).map_err(failed)
     };

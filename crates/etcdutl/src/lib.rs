@@ -18,6 +18,7 @@ mod files;
 mod log;
 mod members;
 mod output;
+mod owner;
 mod run;
 mod saved_keys;
 mod scratch;

@@ -7,6 +7,7 @@ use kvorum_member::official;
 
 use crate::files;
 use crate::log::{self};
+use crate::owner::create_as_owner_of;
 
 /// The oldest etcd release whose data format we can write.
 const OLDEST: Version = Version::v3(4);
@@ -24,7 +25,11 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
     let member = directory.join("member");
     files::require_exists(&member)?;
     if !files::is_kvorum_data_dir(directory) {
-        return Err(files::file_error(directory, &"not a Kvorum data directory"));
+        let text = match files::has_etcd_database(directory) {
+            true => "already in etcd's format; --target-version changes its version",
+            false => "not a Kvorum data directory",
+        };
+        return Err(files::file_error(directory, &text));
     }
     let log = files::wal_directory(line, "wal-dir", &member);
     if !log.exists() {
@@ -32,7 +37,9 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         return Err(files::file_error(&log, &text));
     }
     let (held, _lock) = files::lock_member_directory(&member, &log)?;
-    let converted = official::migrate_to_etcd(&held, version).map_err(files::error_with_causes)?;
+    let converted = create_as_owner_of(&member, || {
+        official::migrate_to_etcd(&held, version).map_err(files::error_with_causes)
+    })?;
     let text = "converted the data directory to etcd's format";
     log::info("to_etcd.rs", text)
         .text("version", version.major_minor_string())

@@ -10,8 +10,10 @@ use kvorum_e2e::process::run_to_completion;
 use kvorum_e2e::server::SingleMemberServer;
 use kvorum_e2e::warnings::{self, causes};
 
-use crate::switching::releases::{FAST, TIMEOUT};
+use crate::switching::releases::{FAST, TIMEOUT, offline_tool};
 use crate::switching::state;
+
+const NOBODY: u32 = 65534;
 
 #[test]
 fn member_snap_exists_without_a_database() {
@@ -65,8 +67,38 @@ fn forgotten_wal_dir_does_not_found_an_empty_cluster() {
 }
 
 #[test]
+fn files_that_root_converts_or_rewrites_keep_the_owner_of_the_directory() {
+    // Only root can give files away. For others, the test shows that nothing is in their way.
+    let owner = match rustix::process::geteuid() {
+        it if it.is_root() => NOBODY,
+        it => it.as_raw(),
+    }
+    .to_string();
+    let mut server = SingleMemberServer::start(Kvorum, &[]).expect("Kvorum is built");
+    server.terminate();
+    let data = server.data_directory();
+    let run = |command: &mut Command| run_to_completion(command, "", TIMEOUT);
+    let closed = Permissions::from_mode(0o700);
+    fs::set_permissions(data.parent().expect("it is absolute"), closed).expect("our own folder");
+    let given = run(Command::new("chown").args(["-R", &owner]).arg(&data));
+    assert_eq!(given.code, Some(0), "{given:?}");
+    for (words, error) in [
+        ("migrate --to-etcd 3.7", ""),
+        ("migrate --to-etcd 3.7", "already in etcd's format"),
+        ("migrate --target-version 3.6", ""),
+        ("defrag", ""),
+    ] {
+        let mut tool = offline_tool(Kvorum);
+        let outcome = run(tool.args(words.split(' ')).arg("--data-dir").arg(&data));
+        assert_eq!(outcome.code == Some(0), error.is_empty(), "{outcome:?}");
+        assert!(outcome.stderr.contains(error), "{outcome:?}");
+        let others = run(Command::new("find").arg(&data).args(["!", "-uid", &owner]));
+        assert_eq!((others.code, &*others.stdout), (Some(0), ""), "{words}");
+    }
+}
+
+#[test]
 fn inaccessible_directory_is_reported_with_owner_and_remedy() {
-    const NOBODY: u32 = 65534;
     let mut server = SingleMemberServer::start(Kvorum, &[]).expect("Kvorum is built");
     server.terminate();
     let (data, is_root) = (
