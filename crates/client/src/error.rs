@@ -226,6 +226,11 @@ impl Error {
         self.has_status_message("etcdserver: mvcc: required revision has been compacted")
     }
 
+    /// Whether the server has found no user in a call that needs one.
+    pub fn is_anonymous(&self) -> bool {
+        self.has_status_message(NO_USER)
+    }
+
     /// Whether this is a gRPC status with exactly this message.
     pub fn has_status_message(&self, text: &str) -> bool {
         self.status().is_some_and(|status| status.message == text)

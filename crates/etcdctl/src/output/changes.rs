@@ -283,12 +283,14 @@ impl UndoPrinter {
         };
         match plan.transactions() {
             0 => {
-                if let Some(to) = self
-                    .kept_revision
-                    .filter(|to| self.counts.is_empty() && self.terminating == 0 && *to > 1)
-                {
+                let is_empty = self.counts.is_empty() && self.terminating == 0;
+                if let Some(to) = self.kept_revision.filter(|to| is_empty && *to > 1) {
                     print_text(&format!(
                         "--to {to} keeps what that revision did. To revert it, use --revision {to}.\n"
+                    ));
+                } else if let Some(found) = self.found_revision.filter(|_| is_empty) {
+                    print_text(&format!(
+                        "This compares with revision {found}. If the mistake is not newer than that, give an earlier --to.\n"
                     ));
                 }
             }

@@ -84,6 +84,8 @@ fn undo_goes_back_to_a_time_also_after_a_compaction() {
         "--from",
     );
     assert!(ask(&format!("diff --from {snapshot} --prefix /a/")).starts_with("- /a/1\n~ /a/2\n"));
+    let too_late = ask(&format!("undo --prefix /a/ --deletes --from {backup}"));
+    assert!(too_late.contains("with revision 7. If"), "{too_late}");
     let undo = format!("undo --prefix /a/ --deletes --from {backup} --to {time}");
     let confirmation = confirmation_in(&ask(&undo));
     let other = format!("undo --all --from {backup} {confirmation}");

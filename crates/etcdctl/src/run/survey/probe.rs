@@ -205,8 +205,7 @@ async fn probe_endpoint(
     );
     let is_answered = |error: &Error| error_code(error) != Code::Unavailable;
     let is_serving = status.as_ref().err().is_none_or(is_answered);
-    let is_anonymous = |error| error_code(error) == Code::InvalidArgument;
-    let lacks_user = !lacks_login && status.as_ref().is_err_and(is_anonymous);
+    let lacks_user = !lacks_login && status.as_ref().is_err_and(Error::is_anonymous);
     let status = status.ok();
     // While the calls waited, the member may have started, caught up further, or noticed a lost quorum.
     if has_leader.map_or(is_serving, |_| started.elapsed() > METRICS_AGE_MAX)
