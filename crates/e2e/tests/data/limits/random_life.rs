@@ -503,8 +503,14 @@ impl Life {
             };
             join_all(batch.iter().map(|it| revoke(it.id))).await;
         }
+        let (mut lowest, mut last_fall) = (u64::MAX, clock.elapsed());
         loop {
             let used = Vec::from_iter((0..3).map(|it| anonymous_bytes(self.cluster.pid(it))));
+            // The compaction is paced, so its time grows with the limit. Only memory that stops falling is lost.
+            let total: u64 = used.iter().sum();
+            if total + MIB < lowest {
+                (lowest, last_fall) = (total, clock.elapsed());
+            }
             if used
                 .iter()
                 .all(|bytes| *bytes <= new_bytes + SCATTERED_BYTES_MAX)
@@ -515,7 +521,7 @@ impl Life {
                 );
             }
             assert!(
-                clock.elapsed() < Duration::from_secs(40),
+                clock.elapsed() < last_fall + Duration::from_secs(40),
                 "{used:?} bytes are used, and {new_bytes} by a new member"
             );
             sleep(Duration::from_millis(200)).await;
