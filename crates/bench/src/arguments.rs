@@ -515,11 +515,13 @@ impl ComparisonOptions {
             if binary.as_os_str() == "none" {
                 continue;
             }
+            // The tools beside it run in other directories, and without a `PATH`.
+            let binary = std::path::absolute(binary)?;
             let label = match label {
                 Some(label) => label.clone(),
-                None => label_from_version(&servers::version_output(binary)?),
+                None => label_from_version(&servers::version_output(&binary)?),
             };
-            sides.push((binary.clone(), label));
+            sides.push((binary, label));
         }
         let names: Vec<_> = sides.iter().map(|(_, label)| label.as_str()).collect();
         let title = format!("{}: {}", names.join(" and "), name);

@@ -289,7 +289,7 @@ fn export(servers: &LocalCluster, url: &str) -> Result<(f64, i64)> {
 }
 
 fn time_tool(servers: &LocalCluster, tool: &str, line: &str) -> Result<(f64, String)> {
-    let program = std::path::absolute(servers.setup.binary.with_file_name(tool))?;
+    let program = servers.setup.binary.with_file_name(tool);
     rustix::fs::sync();
     let started = Instant::now();
     let output = Command::new(&program)
