@@ -54,8 +54,22 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
     let end = started
         .checked_add(timeout)
         .filter(|_| waits && !timeout.is_zero());
+    let judge = |overview: &Overview| {
+        let verdict = name.as_deref().map(|name| judge_stop(overview, name));
+        let verdict = verdict.transpose()?;
+        let is_well = (verdict.as_ref()).map_or(overview.is_healthy(), |it| it.obstacle.is_none());
+        Ok::<_, CommandError>((verdict, is_well))
+    };
+    let mut last_fault = None;
     loop {
-        let seen = look(&settings, goal, name.is_some(), end).await?;
+        let mut seen = look(&settings, goal, name.is_some(), end).await?;
+        // In a look that was cut short, a member that is only slow to answer would seem to be broken.
+        let is_cut_short = end.is_some_and(|end| end.elapsed() >= LAST_STEP_TIME);
+        if let Some(earlier) = last_fault.take().filter(|_| is_cut_short)
+            && !(seen.as_ref()).is_ok_and(|(it, _)| matches!(judge(it), Ok((_, true))))
+        {
+            seen = Ok(earlier);
+        }
         // The next look would begin this long after the end.
         let overrun =
             end.and_then(|end| (Instant::now() + LOOK_INTERVAL).checked_duration_since(end));
@@ -67,13 +81,7 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
                 "no member answers, or none can check the password".to_owned()
             }
             Ok((overview, skipped)) => {
-                let verdict = name
-                    .as_deref()
-                    .map(|name| judge_stop(&overview, name))
-                    .transpose()?;
-                let is_well = verdict
-                    .as_ref()
-                    .map_or(overview.is_healthy(), |it| it.obstacle.is_none());
+                let (verdict, is_well) = judge(&overview)?;
                 let needs_goal = goal.is_none()
                     && overview.needs_second_look()
                     && overrun.is_none_or(|it| it < LAST_STEP_TIME);
@@ -82,7 +90,9 @@ async fn print_when_ready(mut line: ParsedArgs) -> Result<bool, CommandError> {
                     return Ok(is_well);
                 }
                 goal = overview.leader_applied;
-                describe_wait(&overview)
+                let reason = describe_wait(&overview);
+                last_fault = (!is_well).then_some((overview, skipped));
+                reason
             }
         };
         if may_wait && started.elapsed() >= QUIET_WAIT && reason != reported {

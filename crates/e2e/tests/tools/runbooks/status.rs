@@ -94,6 +94,21 @@ fn status_keeps_its_timeout_beside_a_frozen_member() {
     }
 }
 
+#[test]
+fn status_blames_no_member_for_a_look_that_its_timeout_has_cut_short() {
+    let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
+        return;
+    };
+    cluster.move_leader_to(0);
+    cluster.kill(2);
+    let words = "status --wait --timeout 16s --dial-timeout=1h --command-timeout=1h";
+    let waiting = BackgroundProcess::spawn(&mut etcdctl(&cluster.endpoint(0), words));
+    wait_for_line(&waiting, "Waiting: n2 (down)");
+    // The next look gets no answer in the time that is left.
+    cluster.signal(0, Signal::STOP);
+    wait_for_line(&waiting, "The cluster cannot lose");
+}
+
 on_each_server!(status_through_one_forwarded_port_blames_no_member);
 
 fn status_through_one_forwarded_port_blames_no_member(subject: ServerUnderTest) {
