@@ -655,6 +655,19 @@ fn member_that_puts_itself_right_is_left_alone() {
 }
 
 #[test]
+fn empty_member_does_not_hide_the_way_out_of_a_lost_quorum() {
+    let mut cluster = healthy_cluster();
+    silence(&mut cluster, 2, 9.0);
+    cluster.members[1].live = None;
+    cluster.members[1].failure = Some(ContactFailure {
+        reason: FailureReason::Joining,
+        age: 9.0,
+        is_confirmed: true,
+    });
+    assert!(advice(&cluster).contains("gone for good"));
+}
+
+#[test]
 fn recovery_is_advised_if_too_many_members_have_lost_their_data() {
     let mut cluster = healthy_cluster();
     for member in &mut cluster.members[1..] {

@@ -72,8 +72,9 @@ pub(super) fn no_quorum(cluster: &ClusterFacts) -> Option<Finding> {
         .filter(|_| can_return)
     {
         let remedy = text!(
-            "Leave {member} running: it is fetching the cluster's data. Start the other missing members, or repair the network.",
-            "请让 {member} 继续运行：它正在获取集群的数据。请启动其他缺失的成员或修复网络。"
+            "Leave {member} running: it needs the others to get the cluster's data. Start the other missing members, or repair \
+             the network. Only if they are gone for good, follow \"Lost quorum\" in the runbook.",
+            "请让 {member} 继续运行：它需要其他成员才能获取集群的数据。请启动其他缺失的成员或修复网络。仅当它们永久丢失时，才按照运维手册中的“Lost quorum”一节操作。"
         );
         return Some(Finding::new(Fail, summary, remedy));
     }
@@ -297,8 +298,9 @@ pub(super) fn unreachable(cluster: &ClusterFacts, member: &MemberFacts) -> Optio
             "连接超时：请检查该成员的主机、其在 `etcdctl member list` 中的对等 URL，以及其链路是否中断或饱和。如果它正在运行，其日志会说明等待的原因。"
         ),
         FailureReason::Certificate => text!(
-            "A certificate is rejected: the members' logs say which one to replace.",
-            "证书被拒绝：成员的日志会指出需要替换的证书。"
+            "A certificate is rejected: check that its peer URL in `etcdctl member list` has the peer port, and that no other program \
+             listens there. If so, the members' logs say which certificate to replace.",
+            "证书被拒绝：请确认 `etcdctl member list` 中该成员的对等 URL 使用的是对等端口，且没有其他程序在该端口监听。若确实如此，成员的日志会指出需要替换的证书。"
         ),
         FailureReason::UnknownName => text!(
             "Its host name does not resolve: check DNS and its peer URL.",
