@@ -124,8 +124,8 @@ pub(crate) fn replace_with_patched_copy(
     let directory = path.parent().unwrap_or(Path::new("."));
     let write = || {
         let new = OpenMode::CreateNew { mode: FILE_MODE };
-        let created = create_as_owner_of(path, || vfs.open(&unfinished, new).map_err(failed))?;
-        let output = BufferedFileWriter::new(created);
+        let created = create_as_owner_of(path, || vfs.open(&unfinished, new));
+        let output = BufferedFileWriter::new(created.flatten().map_err(failed)?);
         let output = rewrite(file, patch, output).map_err(|error| file_error(path, &error))?;
         output.finish().map(drop).map_err(failed)
     };

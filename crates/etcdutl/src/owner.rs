@@ -4,26 +4,20 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::{io, thread};
 
-use kvorum_cli::CommandError;
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{capabilities, set_capabilities, set_thread_res_gid, set_thread_res_uid};
-
-use crate::files::io_error;
 
 /// Does `work` so that the files which it creates belong to the owner of `path`. Only root needs that, and can do it.
 pub(crate) fn create_as_owner_of<T: Send>(
     path: &Path,
-    work: impl FnOnce() -> Result<T, CommandError> + Send,
-) -> Result<T, CommandError> {
-    let model = (path.metadata()).map_err(|error| io_error("open", path, &error))?;
+    work: impl FnOnce() -> T + Send,
+) -> io::Result<T> {
+    let model = path.metadata()?;
     if !geteuid().is_root() || model.uid() == 0 {
-        return work();
+        return Ok(work());
     }
-    let as_owner = || {
-        become_owner(Uid::from_raw(model.uid()), Gid::from_raw(model.gid()))
-            .map_err(|error| io_error("act as the owner of", path, &error))?;
-        work()
-    };
+    let (user, group) = (Uid::from_raw(model.uid()), Gid::from_raw(model.gid()));
+    let as_owner = || become_owner(user, group).map(|()| work());
     // To the kernel, each thread has its own user.
     thread::scope(|scope| scope.spawn(as_owner).join())
         .unwrap_or_else(|cause| std::panic::resume_unwind(cause))

@@ -37,9 +37,9 @@ pub(super) fn run_migrate_to_etcd(line: &ParsedArgs) -> Result<(), CommandError>
         return Err(files::file_error(&log, &text));
     }
     let (held, _lock) = files::lock_member_directory(&member, &log)?;
-    let converted = create_as_owner_of(&member, || {
-        official::migrate_to_etcd(&held, version).map_err(files::error_with_causes)
-    })?;
+    let converted = create_as_owner_of(&member, || official::migrate_to_etcd(&held, version))
+        .map_err(|error| files::io_error("act as the owner of", &member, &error))?
+        .map_err(files::error_with_causes)?;
     let text = "converted the data directory to etcd's format";
     log::info("to_etcd.rs", text)
         .text("version", version.major_minor_string())
