@@ -655,7 +655,7 @@ fn member_that_puts_itself_right_is_left_alone() {
 }
 
 #[test]
-fn empty_member_does_not_hide_the_way_out_of_a_lost_quorum() {
+fn lost_quorum_advice_covers_permanent_loss_while_a_member_joins() {
     let mut cluster = healthy_cluster();
     silence(&mut cluster, 2, 9.0);
     cluster.members[1].live = None;

@@ -67,7 +67,7 @@ fn forgotten_wal_dir_does_not_found_an_empty_cluster() {
 }
 
 #[test]
-fn files_that_root_converts_or_rewrites_keep_the_owner_of_the_directory() {
+fn migrate_and_defrag_as_root_preserve_file_ownership() {
     // Only root can give files away. For others, the test shows that nothing is in their way.
     let owner = match rustix::process::geteuid() {
         it if it.is_root() => NOBODY,

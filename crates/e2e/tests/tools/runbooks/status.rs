@@ -95,7 +95,7 @@ fn status_keeps_its_timeout_beside_a_frozen_member() {
 }
 
 #[test]
-fn status_blames_no_member_for_a_look_that_its_timeout_has_cut_short() {
+fn status_reports_last_complete_poll_on_timeout() {
     let Some(mut cluster) = TestCluster::start(&[Kvorum; 3], &[]) else {
         return;
     };
