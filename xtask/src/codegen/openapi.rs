@@ -63,9 +63,19 @@ fn openapi_operation(route: &Route, index: usize) -> Value {
     );
     let responses = if method.is_server_streaming() {
         let line = json!({ "type": "object", "properties": { "result": result, "error": error } });
+        // OpenAPI 2 cannot choose between two schemas, so `error` has no type.
+        let failure = json!({
+            "type": "object",
+            "required": ["error"],
+            "properties": {
+                "code": { "type": "integer", "format": "int32" },
+                "error": { "description": "The text, beside code and message, if the request was refused. Otherwise an rpcStatus." },
+                "message": { "type": "string" },
+            },
+        });
         json!({
             "200": { "description": "One object per line. An error ends the stream.", "schema": line },
-            "default": { "description": "An error before the first result.", "schema": line },
+            "default": { "description": "An error before the first result.", "schema": failure },
         })
     } else {
         json!({
