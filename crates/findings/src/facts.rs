@@ -35,6 +35,9 @@ pub struct ClusterFacts {
     pub no_space: Vec<HexMemberId>,
     /// Whether authentication is enabled.
     pub has_users: Option<bool>,
+    /// The version that a running downgrade leads to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub downgrade_target: Option<String>,
     /// The endpoints that gave `etcdctl` no answer, with the errors, unless their member is known to be down.
     pub silent_endpoints: Vec<(String, String)>,
     /// What each endpoint that answered `etcdctl` says for itself.

@@ -308,6 +308,8 @@ const CASES: &[Case] = &[
     (|c| c.members[1].versions = version("3.7.1", None), ""),
     (|c| c.members[1].versions = version("3.6.0", None), "Warn Versions differ: Kvorum 1 (m0, m2), etcd 3.6.0 (m1)."),
     (|c| { c.members[1].versions = version("3.5.9", None); c.members[2].versions.as_mut().unwrap().etcdcluster = "3.7.0".into(); }, "Fail m1 runs etcd 3.5.9 in a cluster of version 3.7, and will exit once it needs a snapshot."),
+    (|c| c.downgrade_target = Some("3.6.0".into()), "Warn A downgrade to etcd 3.6 is in progress."),
+    (|c| { c.members[1].versions = version("3.6.0", None); c.downgrade_target = Some("3.6.0".into()); }, "Warn A downgrade to etcd 3.6 is in progress."),
     (|c| c.members[1].versions = version("3.7.1", Some("2")), "Warn Versions differ: Kvorum 1 (m0, m2), Kvorum 2 (m1)."),
     (|c| live(c, 1).space.quota = 0.0, "Warn Quotas differ: 954 MiB (m0, m2), ∞ (m1)."),
     (|c| live(c, 1).election_timeout = 2.0, "Warn Timeouts differ: 0/0 ms (m0, m2), 0/2000 ms (m1)."),

@@ -253,6 +253,7 @@ impl ClusterHealthMonitor {
             members: members.collect(),
             corrupt: alarmed(AlarmType::Corrupt),
             no_space: alarmed(AlarmType::Nospace),
+            downgrade_target: cluster.downgrade.target.clone(),
             ..ClusterFacts::default()
         };
         facts.members.sort_by_key(MemberFacts::to_string);

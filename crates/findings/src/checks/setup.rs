@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_member::cluster::Version;
+use kvorum_member::cluster::{Version, parse_downgrade_target};
 
 use super::resources::MIB;
 use crate::Severity::{Fail, Note, Warn};
@@ -223,7 +223,24 @@ fn release_below_cluster_version(cluster: &ClusterFacts) -> Option<Finding> {
 }
 
 pub(super) fn versions(cluster: &ClusterFacts) -> Option<Finding> {
-    release_below_cluster_version(cluster).or_else(|| different_releases(cluster))
+    release_below_cluster_version(cluster)
+        .or_else(|| downgrade(cluster))
+        .or_else(|| different_releases(cluster))
+}
+
+/// A downgrade that is forgotten holds the cluster version down, and makes each Kvorum member convert its data when it stops.
+fn downgrade(cluster: &ClusterFacts) -> Option<Finding> {
+    let target = parse_downgrade_target(cluster.downgrade_target.as_ref()?).ok()?;
+    let target = target.major_minor_string();
+    let summary = text!(
+        "A downgrade to etcd {target} is in progress.",
+        "正在降级到 etcd {target}。"
+    );
+    let remedy = text!(
+        "Switch the remaining members to it, one at a time, or else end the downgrade:",
+        "请将其余成员逐个切换到该版本，否则请取消降级："
+    );
+    Some(Finding::new(Warn, summary, remedy).with_command("downgrade cancel"))
 }
 
 fn different_releases(cluster: &ClusterFacts) -> Option<Finding> {

@@ -228,8 +228,14 @@ fn rolling_upgrade_from_3_6_and_downgrade_under_load() {
     // A member that was stopped during a downgrade may restart with the same binary.
     rollout.enable_downgrade();
     rollout.restart_member_with_binary(0, None, Kvorum);
+    let is_reported = || {
+        let doctor = rollout.cluster.kvorum_etcdctl_on(1, &["doctor"]);
+        (doctor.stdout).contains("A downgrade to etcd 3.6 is in progress.")
+    };
+    assert!(is_reported());
     retry_etcdctl(&rollout.cluster, 0, &["downgrade", "cancel"]);
     rollout.wait_for_cluster_version("3.7");
+    assert!(!is_reported());
 
     rollout.enable_downgrade();
     keep_leader_until_logged(

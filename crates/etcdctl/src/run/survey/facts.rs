@@ -175,6 +175,9 @@ fn piece_together(probes: &[Probe]) -> ClusterFacts {
             .flat_map(|(probe, _)| alarmed_members(probe, kind))
             .collect()
     };
+    let downgrade = (newest.as_ref())
+        .and_then(|(probe, _)| probe.status.as_ref()?.downgrade_info.as_ref())
+        .filter(|it| it.enabled);
     ClusterFacts {
         members,
         lacks_member_list,
@@ -182,6 +185,7 @@ fn piece_together(probes: &[Probe]) -> ClusterFacts {
         corrupt: alarmed("CORRUPT"),
         no_space: alarmed("NOSPACE"),
         has_users: probes.iter().find_map(|it| it.has_users),
+        downgrade_target: downgrade.map(|it| it.target_version.clone()),
         own: newest.map(|(_, status)| status).unwrap_or_default(),
         ..ClusterFacts::default()
     }
