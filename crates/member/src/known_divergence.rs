@@ -1,7 +1,7 @@
 //! Keeps data that is known to be wrong from leaving its directory.
 //!
 //! A snapshot, a recovered cluster and etcd's database have no place for the mark of a divergence. So everything that
-//! turns a stopped member's data into one of them asks [`KnownDivergence::find`] first.
+//! turns a stopped member's data into one of them asks `KnownDivergence::find` first.
 
 use std::io;
 
