@@ -657,7 +657,7 @@ fn member_that_puts_itself_right_is_left_alone() {
 }
 
 #[test]
-fn lost_quorum_advice_covers_permanent_loss_while_a_member_joins() {
+fn recovery_is_advised_if_quorum_is_lost_during_a_join() {
     let mut cluster = healthy_cluster();
     silence(&mut cluster, 2, 9.0);
     cluster.members[1].live = None;
