@@ -8,7 +8,7 @@ use super::judge::{Difference, Verdict, overall};
 use super::results::Results;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/manual/compared.md");
-/// The idle time of each run behind the page. On two slow cores, the heaviest cells leave 11 %, and a build beside any cell under 5 %.
+/// The idle time of each run behind the page. On two slow cores, the heaviest cells leave 11 %, and other tests beside a cell under 5 %.
 pub(super) const IDLE_PERCENT_MIN: u64 = 8;
 const BETTER: &str = "better";
 const EQUAL: &str = "equal";
